@@ -74,15 +74,21 @@ impl<'a> ServerUrl<'a> {
         })
     }
 
+    /// Fails if a part of the password may have ended up in the path.
+    pub(crate) fn check_path(&self) -> Result<(), Error> {
+        if self.path.contains('@') {
+            return Err(invalid("the path contains an @; in a password, write / as %2F"));
+        }
+        Ok(())
+    }
+
     /// Returns at least one host with its port.
     pub(crate) fn hosts(&self, default_port: u16) -> Result<Vec<(String, u16)>, Error> {
         let (_, hosts) = self.login_and_hosts();
         if self.path.starts_with("//") && hosts.ends_with(':') {
             return Err(invalid("a server is host:port, without http:// or https://"));
         }
-        if self.path.contains('@') {
-            return Err(invalid("the path contains an @; in a password, write / as %2F"));
-        }
+        self.check_path()?;
         let hosts: Option<_> = hosts.split(',').map(|host| host_and_port(host, default_port)).collect();
         hosts.ok_or_else(|| invalid("a server address has the form host, host:port or [::1]:port"))
     }

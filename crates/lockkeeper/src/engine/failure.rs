@@ -110,10 +110,11 @@ impl StepError {
         !self.is_unanswered() || self.effect == Effect::None
     }
 
-    /// Whether the only problem is a silence that is too short to count as an outage.
+    /// Whether the only problem is a backlog, or a silence that is too short to count as an outage.
     pub(crate) fn is_inconclusive(&self) -> bool {
         match &self.cause {
             Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
+            Cause::Backlog => true,
             Cause::NoQuorum(NoQuorum { needed, nodes }) => {
                 let is_lost =
                     |(_, outcome): &&_| matches!(outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));

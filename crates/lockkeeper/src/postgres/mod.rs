@@ -25,7 +25,7 @@ pub const DEFAULT_SCHEMA: &str = "lockkeeper";
 /// open one, and fails if one with a higher token has committed. [`is_stale`] recognises that error.
 ///
 /// The server ends a fenced transaction that is idle for 30 seconds, so that a frozen holder cannot block the next one.
-/// A third argument sets another limit, in milliseconds.
+/// A third argument sets another limit, in milliseconds. For another schema than the default, write its name instead.
 ///
 /// ```
 /// assert_eq!(lockkeeper::postgres::FENCE, "SELECT lockkeeper.fence($1, $2)");
@@ -73,6 +73,9 @@ PERFORM pg_advisory_xact_lock(hashtextextended('lockkeeper: installing {name}', 
 IF EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = '{name}' AND p.proname = 'version' AND p.pronargs = 0) THEN
     RETURN;
+END IF;
+IF EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = '{name}') THEN
+    RAISE duplicate_table USING MESSAGE = 'the schema {name} has the tables of another application';
 END IF;
 -- IF NOT EXISTS would need the right to create a schema even if it exists.
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '{name}') THEN

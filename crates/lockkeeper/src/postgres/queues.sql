@@ -167,7 +167,7 @@ DECLARE
     added text[] := '{}';
 BEGIN
     IF request->>'generation' IS NOT NULL THEN
-        -- `settle` and `purge` wait for this lock, so they miss no commit.
+        -- `settle` and `purge` need this lock, so they miss no commit.
         PERFORM pg_advisory_xact_lock_shared(me);
         SELECT * INTO stored FROM lockkeeper.session WHERE id = me AND expires_at > clock_timestamp();
         IF NOT FOUND OR stored.generation > (request->>'generation')::bigint THEN

@@ -11,7 +11,7 @@ BEGIN
     ));
 END $$;
 
--- Deletes some of what belongs to an expired session, and at last its row. Replies whether it is done.
+-- Deletes some of what belongs to an expired session, and at last its row. Replies whether to stop.
 -- The caller must have seen `expire` flushed. Otherwise the session may live on at a new primary.
 CREATE FUNCTION lockkeeper.purge(ended bigint, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
 DECLARE
@@ -19,8 +19,8 @@ DECLARE
     names text[];
     records text[];
 BEGIN
-    PERFORM pg_advisory_xact_lock(ended);
-    IF ended = 0 OR (SELECT expires_at > 'epoch' FROM lockkeeper.session WHERE id = ended) THEN
+    -- Many keepers may find the session at once, and one is enough.
+    IF NOT pg_try_advisory_xact_lock(ended) OR ended = 0 OR (SELECT expires_at > 'epoch' FROM lockkeeper.session WHERE id = ended) THEN
         result.reply := 'true';
         RETURN;
     END IF;
@@ -66,6 +66,7 @@ BEGIN
             )
         ) INTO result.reply;
     WHEN 'open' THEN
+        PERFORM lockkeeper.flush_at_commit();
         INSERT INTO lockkeeper.session
         SELECT me, ms * interval '1 ms', clock_timestamp() + ms * interval '1 ms'
         FROM jsonb_to_record(request) AS (ms bigint);
@@ -125,7 +126,9 @@ END $$;
 
 -- Reads and flushes after the slots are unlocked. Locking a row writes to the log, and a flush covers all log before it.
 CREATE FUNCTION lockkeeper.finish(result lockkeeper.outcome, request jsonb, lane bigint) RETURNS json LANGUAGE plpgsql
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan
+-- The client takes a lock timeout as proof that nothing was committed.
+SET lock_timeout = 0 AS $$
 DECLARE
     me bigint := request->>'session';
 BEGIN
@@ -133,7 +136,7 @@ BEGIN
         result.reply := json_build_array(result.reply->0, result.reply->1, lockkeeper.snapshots(request->'reads', me));
     END IF;
     IF result.needs_flush THEN
-        PERFORM lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane), set_config('lock_timeout', '0', true);
+        PERFORM lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane);
         PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
         IF NOT FOUND THEN
             RETURN lockkeeper.gone(me);

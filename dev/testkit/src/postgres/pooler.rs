@@ -37,10 +37,12 @@ impl PgBouncer {
     pub async fn start(server: &PostgresServer, pool_size: usize) -> Self {
         let program = pooler_program().expect("PgBouncer; run .ci/stores to install it");
         let (address, folder) = (free_address(), server_folder());
+        // A backend that keeps the plans of hundreds of tests' schemas gets slow, so they are replaced often.
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\
              unix_socket_dir =\nauth_type = trust\nauth_file = users\npool_mode = transaction\nserver_round_robin = 1\n\
-             default_pool_size = {pool_size}\nmax_client_conn = 900\nlog_connections = 0\nlog_disconnections = 0\n\
+             server_lifetime = 2\ndefault_pool_size = {pool_size}\nmax_client_conn = 900\n\
+             log_connections = 0\nlog_disconnections = 0\n\
              server_login_retry = 1\n",
             server.address().port(),
             address.port(),

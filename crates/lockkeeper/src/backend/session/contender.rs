@@ -288,8 +288,12 @@ impl Contender {
 
     /// Returns whether the entries of a hold still exist, and watches them from then on.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
-        let (mut watches, mut found) = (Vec::new(), 0);
-        for snapshot in self.read_all().await? {
+        let (mut watches, mut found, mut snapshots) = (Vec::new(), 0, self.read_all(false).await?);
+        if self.own_entries(&snapshots).len() < self.entries.len() {
+            // A deposed primary still answers reads, and lacks the newest entries.
+            snapshots = self.read_all(true).await?;
+        }
+        for snapshot in snapshots {
             let own = self.own_entries(from_ref(&snapshot));
             found += own.len();
             watches.push(Arc::clone(&self.session).watch(&snapshot, own));
@@ -316,7 +320,7 @@ impl Contender {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
             self.session.settle().await?;
-            let snapshots = self.read_all().await?;
+            let snapshots = self.read_all(true).await?;
             self.entries = self.own_entries(&snapshots);
             self.is_unresolved = false;
         }
@@ -365,10 +369,14 @@ impl Contender {
         self.entries = found;
     }
 
-    async fn read_all(&mut self) -> Result<Vec<Snapshot>, StepError> {
+    async fn read_all(&mut self, must_be_durable: bool) -> Result<Vec<Snapshot>, StepError> {
         let Acquire { target, owner, .. } = &self.step;
         let names = target.parts().iter().map(|part| &part.name);
-        let reads: Vec<_> = names.map(|name| NameChange::for_owner(name, owner)).collect();
+        let read = |name| NameChange {
+            must_be_durable,
+            ..NameChange::for_owner(name, owner)
+        };
+        let reads: Vec<_> = names.map(read).collect();
         Ok(self.commit_in_session(&reads).await?.snapshots)
     }
 

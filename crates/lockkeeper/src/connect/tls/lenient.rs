@@ -45,7 +45,11 @@ impl ServerCertVerifier for LenientVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(roots) = &self.roots {
+        // A self-signed certificate may be its own authority, which rustls would refuse in a chain.
+        let mut itself = RootCertStore::empty();
+        itself.add_parsable_certificates([certificate.clone()]);
+        let is_trusted = |roots: &RootCertStore| itself.roots.iter().any(|own| roots.roots.contains(own));
+        if let Some(roots) = self.roots.as_ref().filter(|roots| !is_trusted(roots)) {
             let parsed = ParsedCertificate::try_from(certificate)?;
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
         }

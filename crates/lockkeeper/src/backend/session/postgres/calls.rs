@@ -136,7 +136,7 @@ impl CallSender {
                 }
             };
             let failure = match connection {
-                Ok(connection) => match self.send(&connection).await {
+                Ok(mut connection) => match self.send(&connection).await {
                     Err(cause @ (Cause::NoReply(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _))) => {
                         if self.kind != CallKind::Quick {
                             self.search.avoid(&connection);
@@ -147,7 +147,7 @@ impl CallSender {
                     Err(Cause::Unreachable(_) | Cause::Tls(..)) => None,
                     answered => {
                         if answered.is_ok() && self.kind == CallKind::Heartbeat {
-                            self.search.follow(&connection);
+                            self.search.confirm(&mut connection).await;
                         }
                         current = Some(connection);
                         backoff.reset();

@@ -33,7 +33,7 @@ const LIBPQ_PARAMETERS: [(&str, &str); 13] = [
 ];
 
 /// The parameters that only concern the application's own connections. A keeper always looks for the primary.
-const IGNORED_PARAMETERS: [&str; 18] = [
+const IGNORED_PARAMETERS: [&str; 22] = [
     "target_session_attrs",
     "load_balance_hosts",
     "keepalives",
@@ -47,6 +47,10 @@ const IGNORED_PARAMETERS: [&str; 18] = [
     "sslnegotiation",
     "sslsni",
     "statement-cache-capacity",
+    "statement_cache_size",
+    "prepared_statement_cache_size",
+    "socket_timeout",
+    "supa",
     "search_path",
     "pgbouncer",
     "connection_limit",
@@ -70,18 +74,15 @@ pub(crate) struct PostgresConfig {
 
 impl PostgresConfig {
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
-        // For libpq a plus is not a space.
-        let url = match url.split_once('?') {
-            Some((start, query)) => format!("{start}?{}", query.replace('+', "%2B")),
-            None => url.to_owned(),
-        };
+        let url = normalized(url)?;
         let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
         let url = ServerUrl::parse(&url, &[&OWN_PARAMETERS[..], &libpq, &IGNORED_PARAMETERS].concat())?;
         let (parameters, login) = (&url.parameters, url.login()?);
         let login = Login {
-            user: setting(parameters, "user", login.user),
+            user: setting(parameters, "user", login.user).or_else(|| env::var("USER").ok()),
             password: setting(parameters, "password", login.password),
         };
+        url.check_path()?;
         let get = |name| setting(parameters, name, None);
         let mut options = ConnectOptions::new(login, parameters, None)?;
         let mut driver = tokio_postgres::Config::new();
@@ -119,6 +120,34 @@ impl PostgresConfig {
             schema,
         })
     }
+
+    pub(super) fn checks_certificate(&self) -> bool {
+        let tls = self.session.options.tls.as_ref();
+        tls.is_some_and(|tls| tls.certificate_check != CertificateCheck::None)
+    }
+
+    /// Whether a failed TLS handshake is followed by an attempt in plain text.
+    pub(super) fn may_be_plain(&self) -> bool {
+        self.driver.get_ssl_mode() == SslMode::Prefer && !self.checks_certificate()
+    }
+}
+
+/// Replaces other drivers' spellings of parameters by those of libpq.
+fn normalized(url: &str) -> Result<String, Error> {
+    let Some((start, query)) = url.trim().split_once('?') else {
+        return Ok(url.to_owned());
+    };
+    let translate = |pair: &str| match pair.split_once('=').unwrap_or_default() {
+        ("ssl", "true") | ("sslmode", "no-verify") => Ok("sslmode=require".to_owned()),
+        ("ssl", "false") => Ok("sslmode=disable".to_owned()),
+        ("ssl" | "ssl-mode", mode) => Ok(format!("sslmode={mode}")),
+        ("ssl-root-cert" | "ssl-ca", file) => Ok(format!("sslrootcert={file}")),
+        ("gssencmode", "require") => Err(invalid("GSSAPI is not supported; use sslmode=verify-full")),
+        _ => Ok(pair.to_owned()),
+    };
+    let pairs = query.split('&').map(translate).collect::<Result<Vec<_>, _>>()?;
+    // For libpq a plus is not a space.
+    Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
 }
 
 /// The value of a parameter, or else that from another part of the URL, or else that of the environment.
@@ -132,9 +161,12 @@ fn setting(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Op
 
 fn hosts(url: &ServerUrl<'_>) -> Result<Vec<(String, u16)>, Error> {
     let parameters = &url.parameters;
-    let port = setting(parameters, "port", None).map_or(Ok(5432), |port| port.parse());
+    let authority = url.login_and_hosts().1;
+    let last_port = authority.rsplit_once(':').map(|(_, port)| port.to_owned());
+    let has_hosts = parameters.get("host").is_none() && !authority.is_empty() && !authority.starts_with(':');
+    let port = setting(parameters, "port", last_port.filter(|_| !has_hosts)).map_or(Ok(5432), |port| port.parse());
     let port = port.map_err(|_| invalid("port must be one number; write several as host:port,host:port"))?;
-    let hosts = if parameters.get("host").is_none() && !url.login_and_hosts().1.is_empty() {
+    let hosts = if has_hosts {
         let decoded = |(host, port): (String, u16)| Ok((decode(&host)?, port));
         url.hosts(port)?
             .into_iter()
@@ -161,6 +193,7 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
     let must_verify = ca.as_deref() == Some("system") || parameters.get("tls-ca").or(server_name).is_some();
     let unless_asked = ca.as_ref().map_or(CertificateCheck::None, |_| CertificateCheck::Issuer);
     let (mode, check) = match setting(parameters, "sslmode", None).as_deref() {
+        Some("disable") if must_verify => return Err(invalid("sslmode is disable, but TLS settings are given")),
         Some("disable") => return Ok((SslMode::Disable, None)),
         Some("verify-full") => (SslMode::Require, CertificateCheck::IssuerAndName),
         None | Some("allow" | "prefer" | "require" | "verify-ca") if must_verify => {
@@ -181,4 +214,80 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
     let mut tls = TlsSettings::new([ca, certificate.as_deref(), key.as_deref(), server_name], "postgres")?;
     tls.certificate_check = check;
     Ok((mode, Some(tls)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_urls_of_other_drivers_and_of_providers_are_understood() {
+        use SslMode::{Disable, Prefer, Require};
+        for (url, servers, mode, is_checked) in [
+            (
+                "postgres://u@a,b:1/db?target_session_attrs=any",
+                "a:5432,b:1",
+                Prefer,
+                false,
+            ),
+            ("postgresql+asyncpg://u@a/db?ssl=require", "a:5432", Require, false),
+            (
+                "postgresql://u@a/db?ssl=true&channel_binding=require",
+                "a:5432",
+                Require,
+                false,
+            ),
+            (
+                "postgres://u@a:6543/db?pgbouncer=true&schema=public",
+                "a:6543",
+                Prefer,
+                false,
+            ),
+            ("postgres://u@a/db?sslrootcert=system", "a:5432", Require, true),
+            (
+                "postgres://u@a/db?ssl-mode=require&ssl-root-cert=/ca",
+                "a:5432",
+                Require,
+                true,
+            ),
+            (
+                "postgres://u@:5433/db?host=/pg&sslmode=disable",
+                "/pg:5433",
+                Disable,
+                false,
+            ),
+            ("postgres://u@%2Frun%2Fpg/db?port=7", "/run/pg:7", Prefer, false),
+        ] {
+            let config = PostgresConfig::from_url(url).unwrap();
+            let found = (config.driver.get_ssl_mode(), config.checks_certificate());
+            assert_eq!(
+                (&*config.session.servers(), found),
+                (servers, (mode, is_checked)),
+                "{url}"
+            );
+            assert_eq!(
+                (config.driver.get_dbname(), &*config.schema),
+                (Some("db"), DEFAULT_SCHEMA)
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_urls_are_rejected_without_being_quoted() {
+        for (url, advice) in [
+            ("postgres://u:1/hunter2@/db?host=/run", "%2F"),
+            ("postgres://a?sslmode=hunter2", "sslmode must be"),
+            ("postgres://a?sslmode=verify-ca", "sslrootcert"),
+            ("postgres://a?sslmode=disable&tls-ca=hunter2", "TLS settings"),
+            ("postgres://a?gssencmode=require", "GSSAPI"),
+            ("postgres://a?schema=hunter2;drop", "a-z"),
+            ("postgres://a?host=/run,b", "only host"),
+        ] {
+            let message = PostgresConfig::from_url(url).unwrap_err().to_string();
+            assert!(
+                message.contains(advice) && !message.contains("hunter2"),
+                "{url}: {message}"
+            );
+        }
+    }
 }

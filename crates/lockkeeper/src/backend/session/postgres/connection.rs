@@ -94,8 +94,19 @@ impl PrimarySearch {
         connected.await.map_err(|error: StepError| StepError::none(error.cause))
     }
 
-    /// Makes this connection's server the current one.
-    pub(super) fn follow(&self, connection: &PostgresConnection) {
+    /// Makes a server the current one, because it has confirmed a flush.
+    pub(super) async fn confirm(&self, connection: &mut PostgresConnection) {
+        if !self.is_current(connection) {
+            // A connection to a pooler outlives the server behind it.
+            let Ok(started) = connection.check_server(true).await else {
+                return;
+            };
+            connection.started = Some(started);
+        }
+        self.follow(connection);
+    }
+
+    fn follow(&self, connection: &PostgresConnection) {
         *lock(&self.last_used) = connection.address.clone().map(|address| (address, false));
         (self.current).send_if_modified(|current| replace(current, connection.started) != connection.started);
     }
@@ -125,7 +136,7 @@ impl PostgresConnection {
             let mode = config.driver.get_ssl_mode();
             let mut connection = Self::log_in(config, address.clone(), mode, sink.clone()).await;
             let is_tls_fault = |error: &StepError| matches!(error.cause, Cause::Tls(..));
-            if mode == SslMode::Prefer && connection.as_ref().is_err_and(is_tls_fault) {
+            if config.may_be_plain() && connection.as_ref().is_err_and(is_tls_fault) {
                 let plain = Self::log_in(config, address, SslMode::Disable, sink.clone()).await;
                 connection = plain.or(connection);
             }

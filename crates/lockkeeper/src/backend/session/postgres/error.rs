@@ -81,7 +81,10 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!(
             "{server}: {text}; if Lockkeeper's schema is damaged, drop it, and the keeper creates it again"
         ))),
-        "42P07" | "42710" | "42723" => none(refused(Refusal::Other, "give Lockkeeper a schema of its own")),
+        "42P07" | "42710" | "42723" => none(refused(
+            Refusal::Other,
+            "name an empty or new schema with ?schema=, or leave that out",
+        )),
         "0A000" | "2D000" => none(refused(Refusal::Unsupported, "check the URL and the pooler")),
         "53100" | "53200" => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
         _ if ["08", "40", "53", "57"].iter().any(|class| code.starts_with(class)) => {

@@ -20,12 +20,11 @@ use crate::engine::StepError;
 /// How long the connection stays after the last waiter.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The pause after a pooler was found. A probe can leave one of its server connections listening.
-const PROBE_INTERVAL: Duration = Duration::from_secs(60 * 60);
-
 pub(super) async fn keep_listening(database: Arc<PostgresDatabase>, watches: Arc<PolledWatches>, session: i64) {
     let mut waiters = watches.waiters.subscribe();
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+    // Each probe can leave one of a pooler's server connections listening.
+    let mut probes = Backoff::new(Duration::from_secs(60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(waiters.wait_for(|count| *count > 0).await);
         let (mut current, receiver) = (database.search.current.subscribe(), Arc::clone(&watches));
@@ -40,7 +39,7 @@ pub(super) async fn keep_listening(database: Arc<PostgresDatabase>, watches: Arc
             }
             Ok(None) => {
                 tracing::debug!("polling, because notifications do not arrive through this connection");
-                sleep(PROBE_INTERVAL).await;
+                sleep(probes.next()).await;
             }
             Err(error) => tracing::debug!(?error, "cannot listen for notifications"),
         }

@@ -57,7 +57,6 @@ impl PostgresSession {
             database.search.config.session.session_timeout,
             Moment::of(&*clock),
         );
-        // The first commit flushes the row, before anything relies on it.
         let request = json!({ "session": id, "ms": whole_milliseconds(timeout) });
         // The heartbeats have their connection before anything depends on them, in case the server runs out.
         let expired: Vec<_> = database.heartbeats.step("open", request).await?;

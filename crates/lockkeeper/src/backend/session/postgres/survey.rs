@@ -15,7 +15,7 @@ use super::database::PostgresDatabase;
 use super::error::{malformed_reply, rights_advice};
 use super::listen::listen;
 use crate::backend::session::store::{SessionFacts, SessionFuture};
-use crate::connect::{CertificateCheck, HostSearch};
+use crate::connect::HostSearch;
 use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
 use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
@@ -29,6 +29,7 @@ const FACTS: &str = "SELECT json_build_object(
     'syncs', current_setting('fsync')::bool,
     'vacuums', current_setting('autovacuum')::bool,
     'is_synchronous', current_setting('synchronous_standby_names') <> '',
+    'is_confirmed', EXISTS (SELECT FROM pg_stat_replication WHERE coalesce(sync_state IN ('sync', 'quorum'), true)),
     'standbys', greatest(
         (SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datname IS NULL),
         (SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical')),
@@ -56,6 +57,8 @@ struct PostgresFacts {
     syncs: bool,
     vacuums: bool,
     is_synchronous: bool,
+    /// Whether a synchronous standby is connected, as far as this role can see.
+    is_confirmed: bool,
     standbys: usize,
     /// The backend, and the age in transactions.
     oldest_snapshot: Option<(i64, u64)>,
@@ -153,7 +156,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
                 .remedy("Set synchronous_standby_names, or call lockkeeper.fence in the transactions under a lock.");
             return ASYNCHRONOUS;
         }
-        (true, 0) => out
+        (true, _) if !facts.is_confirmed => out
             .add(
                 Serious,
                 "no-standby",
@@ -161,7 +164,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
             )
             .why("No lock can be acquired or renewed.")
             .remedy("Start the standby, or correct synchronous_standby_names."),
-        (true, 1) => {}
+        (true, ..=1) => {}
         (true, _) => out
             .add(Note, "several-standbys", &found)
             .why("A failover gives two holders if it promotes one that has not confirmed every commit.")
@@ -204,9 +207,7 @@ fn check_server(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
 }
 
 fn check_security(config: &PostgresConfig, out: &mut Findings) {
-    let tls = config.session.options.tls.as_ref();
-    let is_verified = tls.is_some_and(|tls| tls.certificate_check != CertificateCheck::None);
-    let is_safe = is_verified && config.driver.get_ssl_mode() == SslMode::Require;
+    let is_safe = config.driver.get_ssl_mode() == SslMode::Require && config.checks_certificate();
     if !is_safe && !config.session.is_local() {
         out.add(
             Warning,

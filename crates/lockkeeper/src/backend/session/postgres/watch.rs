@@ -65,7 +65,7 @@ struct WatchTable {
     last_number: u64,
     is_listening: bool,
     names: HashMap<PolledKey, PolledName>,
-    /// When the waiters are due, and the holders. Waiters go first.
+    /// When the waiters are due, and the holders.
     schedules: [BTreeSet<(Instant, PolledKey)>; 2],
     unclaimed: VecDeque<String>,
 }
@@ -320,9 +320,10 @@ impl PolledWatches {
     /// Once a name is due, its poll includes those that would be due soon, so that one request serves many.
     fn take_due(&self) -> (Vec<PolledKey>, Vec<RowKey>) {
         let (mut keys, mut entries, table, now) = (Vec::new(), Vec::new(), &mut *lock(&self.table), Instant::now());
-        for schedule in 0..table.schedules.len() {
+        // The holders get a share first, so that no number of waiters keeps them from learning of a loss.
+        for (schedule, rows) in [(1, ROWS_PER_POLL / 4), (0, ROWS_PER_POLL), (1, ROWS_PER_POLL)] {
             while let Some((due, key)) = table.schedules[schedule].first().cloned()
-                && keys.len() + entries.len() < ROWS_PER_POLL
+                && keys.len() + entries.len() < rows
                 && due
                     <= now
                         + if keys.is_empty() {
