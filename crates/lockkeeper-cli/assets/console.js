@@ -1,30 +1,39 @@
 // The console's page: shows the locks and sends force-unlock requests. Data is always inserted as text, never as HTML.
 
-const MAX_ENTRIES = 12;
+const MAX_HOLDERS = 20;
 const EXPIRY_WARNING_MS = 5000;
-// The highest rank comes first. Locks of equal rank stay in the console's order, which is by name.
-const RANKS = {
-  name: () => 0,
-  age: (lock) => lock.holders.reduce((oldest, one) => Math.max(oldest, one.held_ms ?? -1), -1),
-  waiters: (lock) => lock.waiters?.length ?? 0,
-};
 
 const at = (id) => document.getElementById(id);
-const count = (value) => new Intl.NumberFormat("en").format(value);
-const cards = new Map();
-const longest = new Map();
-const hidden = new Set();
-const colours = new Map();
+const numbers = new Intl.NumberFormat("en");
+const count = (value) => numbers.format(value);
+// The console filters, sorts and pages by this query, and sends only the rows of one page.
+const query = { pattern: "", holder: "", kind: "", order: "waiters", page: 0 };
+const expanded = new Set();
 let session = null;
 let latest = null;
-let events = null;
+let live = null;
+let connecting = null;
 let lockToUnlock = null;
 
-function make(tag, content, className) {
+// Creates an element. Its children are elements or text, and those that are `false`, `null` or missing are left out.
+function make(tag, className, ...children) {
   const made = document.createElement(tag);
-  if (content !== undefined) made.textContent = content;
   if (className) made.className = className;
+  made.append(...children.filter(Boolean));
   return made;
+}
+
+function withAttributes(element, attributes) {
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  return element;
+}
+
+// Makes `shown` look like `wanted`. It keeps the nodes that it can, and with them the focus and any selected text.
+function update(shown, wanted) {
+  if (!shown.cloneNode().isEqualNode(wanted.cloneNode())) return shown.replaceWith(wanted);
+  const [have, want] = [[...shown.childNodes], [...wanted.childNodes]];
+  want.forEach((child, index) => (have[index] ? update(have[index], child) : shown.append(child)));
+  for (const child of have.slice(want.length)) child.remove();
 }
 
 // Resolve against the origin, because the page's own URL may contain credentials.
@@ -42,181 +51,151 @@ function time(ms) {
   return `${count(Math.round(ms / 31_536_000_000))} years`;
 }
 
-const paint = (element, kind) => element.style.setProperty("--colour", `var(--${colours.get(kind)})`);
-
-// Shows a filter chip for each kind of object in the list.
-function chips(locks) {
-  const counts = new Map();
-  for (const { kind } of locks) counts.set(kind, (counts.get(kind) ?? 0) + 1);
-  for (const kind of hidden) if (!counts.has(kind)) counts.set(kind, 0);
-  const container = at("kinds");
-  const shown = [...counts.keys()].sort().join();
-  if (container.dataset.shown !== shown) {
-    container.dataset.shown = shown;
-    container.replaceChildren(...[...counts.keys()].sort().map((kind) => {
-      const label = make("label", undefined, "chip");
-      paint(label, kind);
-      const box = make("input");
-      box.type = "checkbox";
-      box.value = kind;
-      box.checked = !hidden.has(kind);
-      box.addEventListener("change", () => {
-        if (box.checked) hidden.delete(kind); else hidden.add(kind);
-        if (latest) show(latest);
-      });
-      const text = make("span", kind);
-      text.append(make("small", ""));
-      label.append(box, text);
-      return label;
-    }));
-  }
-  for (const box of container.querySelectorAll("input")) box.nextElementSibling.querySelector("small").textContent = count(counts.get(box.value) ?? 0);
-}
-
-const who = ({ process, address, owner }) => visible(process ? `${process.program} on ${process.host} (pid ${process.pid})` : address ?? owner.replace(/:write$/, ""));
 const connection = ({ connected, session }) => session ?? (connected === null ? "connection unknown" : connected ? "connected" : "not connected");
+const ownerId = ({ address, owner }) => visible(address ?? owner.replace(/:write$/, ""));
+const lockNamed = (name) => latest?.locks.find((lock) => lock.name === name);
+const soft = (text) => make("span", "soft", text);
 
-function details(one) {
-  const line = make("span", undefined, "details");
-  const state = make("span", connection(one));
-  state.dataset.connected = one.connected;
-  line.append(state);
-  if (one.held_ms !== null) line.append(make("span", `held for ${time(one.held_ms)}`));
-  line.append(make("span", `owner=${one.owner_hash}`));
-  return line;
+// Names a holder or a waiter. Other libraries reveal only an owner id or an address.
+function who(one, withPid) {
+  if (!one.process) return make("span", "name", ownerId(one));
+  const { program, host, pid } = one.process;
+  return make("span", "", visible(program), soft(" on "), visible(host), withPid && soft(` (pid ${pid})`));
 }
 
-// Keeps the dialog's holders up to date, because a holder may reconnect while the operator types the reason.
-function showHoldersToUnlock() {
-  const current = document.body.dataset.stale === "yes" ? [] : cards.get(lockToUnlock.name)?.lock.holders ?? [];
-  const state = (one) => connection(current.find(({ owner }) => owner === one.owner) ?? { connected: null });
-  at("unlock-holders").textContent = list(lockToUnlock.holders.map((one) => `${who(one)}: ${state(one)}`)) || "nobody (in cooldown)";
-}
-
-function holder(lock, one) {
-  const line = make("li");
-  const owner = make("span", who(one), one.process ? "owner" : "owner name");
-  if (one.candidate) owner.append(make("small", `as ${visible(one.candidate)}`));
-  if (one.mode) owner.append(make("small", `${one.mode}s`));
-  if (one.holds !== 1) owner.append(make("small", `${count(one.holds)} holds`));
-  line.append(owner);
-  if (one.ttl_ms === null) {
-    // Without an expiry or a session, the lock stays held even if its holder has crashed.
-    line.append(one.session ? make("span", "expires with its session", "left") : make("span", "no expiry", "left soon"), details(one));
-    return line;
+// What the column "Held by" says: the first holder, or else the state of an object without holders.
+function heldBy({ holders, counts = {}, state, kind }) {
+  if (holders.length === 0) {
+    if (kind === "barrier") return [soft(counts.broken ? "broken" : `${count(counts.waiting)} of ${count(counts.parties)} have arrived`)];
+    const values = Object.entries(counts).map(([name, value]) => `${name} ${count(value)}`);
+    return [soft(values.join(", ") || (state === "cooldown" ? "nobody, in cooldown" : "nobody"))];
   }
-  line.append(make("span", `${time(one.ttl_ms)} left`, one.ttl_ms < EXPIRY_WARNING_MS ? "left soon" : "left"));
-  // The lease is unknown, so the longest remaining time seen for this holder serves as the maximum.
-  const key = `${lock.name}\n${one.owner}`;
-  longest.set(key, Math.max(longest.get(key) ?? 0, one.ttl_ms));
-  const bar = make("progress");
-  bar.max = Math.max(1, longest.get(key));
-  bar.value = one.ttl_ms;
-  bar.setAttribute("aria-label", "time left");
-  line.append(details(one), bar);
-  return line;
+  // A holder that is not connected matters most.
+  const first = holders.find((one) => one.connected === false) ?? holders[0];
+  const others = holders.length - 1;
+  return [
+    who(first, false),
+    first.connected === false && " ",
+    first.connected === false && make("span", "alarm", "not connected"),
+    others > 0 && soft(` and ${count(others)} more`),
+    first.mode && soft(first.mode === "read" ? ", reading" : ", writing"),
+    counts.available !== undefined && soft(`, ${count(counts.available)} free`),
+  ];
 }
 
-function list(words) {
-  const more = words.length - MAX_ENTRIES;
-  return words.slice(0, MAX_ENTRIES).join(", ") + (more > 0 ? ` and ${count(more)} more` : "");
+// When the lock becomes free if nothing renews it.
+function expiry({ holders, cooldown_ms }) {
+  if (holders.length === 0) return cooldown_ms !== undefined && time(cooldown_ms);
+  const unlimited = holders.find((one) => one.ttl_ms === null);
+  // Without an expiry or a session, the lock stays held even if its holder has crashed.
+  if (unlimited) return unlimited.session ? make("span", "session", "in session") : make("span", "alarm never", "no expiry");
+  const left = Math.max(...holders.map((one) => one.ttl_ms));
+  return make("span", left < EXPIRY_WARNING_MS && "alarm", time(left));
 }
 
-function some(tag, parts, className) {
-  const container = make(tag, undefined, className);
-  container.append(...parts.slice(0, MAX_ENTRIES));
-  if (parts.length > MAX_ENTRIES) container.append(make("li", `and ${count(parts.length - MAX_ENTRIES)} more`, "more"));
-  return container;
+function holderDetails(one) {
+  const facts = [
+    connection(one),
+    one.candidate && `leads as ${visible(one.candidate)}`,
+    one.holds !== 1 && `${count(one.holds)} holds`,
+    one.ttl_ms !== null && `${time(one.ttl_ms)} left`,
+    `owner=${one.owner_hash}`,
+  ];
+  return make("li", "", who(one, true), make("small", "", facts.filter(Boolean).join(", ")));
 }
 
-function facts(lock) {
-  const pairs = [];
-  if (lock.state !== "held") pairs.push(["state", lock.state]);
-  for (const [name, value] of Object.entries(lock.counts ?? {})) pairs.push([name, count(value)]);
-  if (lock.cooldown_ms !== undefined) pairs.push(["cooldown left", time(lock.cooldown_ms)]);
-  if (lock.layout === "plain") pairs.push(["layout", "plain"]);
-  if (lock.token !== null) pairs.push(["token", String(lock.token)]);
-  const container = make("dl", undefined, "pairs");
-  container.append(...pairs.map(([name, value]) => {
-    const pair = make("div");
-    pair.append(make("dt", name), make("dd", value));
-    return pair;
-  }));
-  return container;
+function section(heading, list, total = 0) {
+  const more = total - list.children.length;
+  return list.children.length > 0 && make("section", "", make("h3", "", heading), list, more > 0 && soft(`and ${count(more)} more`));
 }
 
-// Updates the card of a lock. Cards are reused across updates, so that the keyboard focus is kept.
-function card(lock) {
-  let kept = cards.get(lock.name);
-  if (!kept) {
-    const element = make("li");
-    const head = make("header");
-    const body = make("div");
-    const foot = make("footer");
-    const button = make("button", "Force unlock…");
-    button.type = "button";
-    button.addEventListener("click", () => openUnlockDialog(kept.lock));
-    head.append(make("h2", visible(lock.name), "name"), make("span", "", "kind"));
-    foot.append(make("div"), button);
-    element.append(head, body, foot);
-    kept = { element, kindOf: head.lastChild, body, foot, button };
-    cards.set(lock.name, kept);
-    element.className = "fresh";
-    // Otherwise the animation would play again whenever the card moves.
-    element.addEventListener("animationend", () => element.classList.remove("fresh"));
-  }
-  const fresh = kept.element.classList.contains("fresh") ? " fresh" : "";
-  kept.lock = lock;
-  kept.element.className = `lock-card${fresh}`;
-  paint(kept.element, lock.kind);
-  kept.element.dataset.name = lock.name;
-  kept.kindOf.textContent = lock.kind;
-  const parts = [];
-  if (lock.holders.length > 0) parts.push(some("ul", lock.holders.map((one) => holder(lock, one)), "holders"));
-  const waiters = lock.waiters ?? [];
-  if (waiters.length > 0) {
-    const line = some("ol", waiters.map((one) => make("li", visible(one.owner), "name")), "waiters");
-    line.dataset.order = lock.waiters_ordered ? "yes" : "no";
-    parts.push(make("h3", `${count(waiters.length)} ${lock.waiters_heading}`), line);
-  }
-  kept.body.replaceChildren(...parts);
-  kept.foot.firstChild.replaceChildren(facts(lock));
-  kept.button.hidden = !lock.can_unlock;
-  return kept.element;
+function details(lock) {
+  const { holders, waiters = [], waiters_ordered: isQueue } = lock;
+  const facts = Object.entries({ token: lock.token, layout: lock.layout, ...lock.counts }).filter(([, value]) => value !== null);
+  const sections = make("div", "",
+    section("Held by", make("ul", "", ...holders.slice(0, MAX_HOLDERS).map(holderDetails)), holders.length),
+    section(isQueue ? "Waiting, in this order" : "Waiting", make(isQueue ? "ol" : "ul", "waiters", ...waiters.map((one) => make("li", "", who(one, true)))), lock.waiter_count),
+    section("On the server", make("dl", "pairs", ...facts.flatMap(([name, value]) => [make("dt", "", name), make("dd", "", String(value))]))),
+  );
+  return make("tr", "details", withAttributes(make("td", "", sections), { colspan: 7 }));
+}
+
+// The row of a lock, followed by its details if they are expanded.
+function rows(lock) {
+  const name = visible(lock.name);
+  const isExpanded = expanded.has(lock.name);
+  const button = (className, label, text) => withAttributes(make("button", className, text), { type: "button", "aria-label": label });
+  const ages = lock.holders.map((one) => one.held_ms).filter((age) => age !== null);
+  const waiting = lock.waiter_count > 0 ? [make("strong", "", count(lock.waiter_count)), " ", who(lock.waiters[0], false)] : [];
+  const row = make("tr", "",
+    withAttributes(make("th", "lock", withAttributes(button("expand", `Details of ${name}`), { "aria-expanded": isExpanded }), make("span", "name", name)), { scope: "row" }),
+    make("td", "kind", lock.kind),
+    make("td", "holder", ...heldBy(lock)),
+    make("td", "age", ages.length > 0 && time(Math.max(...ages))),
+    make("td", "left", expiry(lock)),
+    make("td", "waiting", ...waiting),
+    make("td", "action", lock.can_unlock && button("unlock", `Force-unlock ${name}`, "Unlock…")),
+  );
+  return withAttributes(make("tbody", "", row, isExpanded && details(lock)), { "data-name": lock.name });
+}
+
+function showRows(locks) {
+  const table = at("locks");
+  const shown = new Map([...table.tBodies].map((body) => [body.dataset.name, body]));
+  for (const [name, body] of shown) if (!locks.some((lock) => lock.name === name)) body.remove();
+  locks.forEach((lock, index) => {
+    const body = shown.get(lock.name) ?? rows(lock);
+    if (shown.has(lock.name)) update(body, rows(lock));
+    if (table.tBodies[index] !== body) table.insertBefore(body, table.tBodies[index] ?? null);
+  });
+}
+
+// Shows a chip for each kind of object. The chosen one stays even if its last lock is gone.
+function showKinds(kinds, total) {
+  const names = [...new Set(["", query.kind, ...Object.keys(kinds)])].sort();
+  const chips = names.map((kind) => make("label", "chip",
+    withAttributes(make("input"), { type: "radio", name: "kind", value: kind }),
+    make("span", "", kind || "all", make("small", "", count(kind ? kinds[kind] ?? 0 : total))),
+  ));
+  const wanted = at("kinds").cloneNode();
+  wanted.append(...chips);
+  update(at("kinds"), wanted);
+  for (const radio of at("kinds").elements) radio.checked = radio.value === query.kind;
 }
 
 function show(view) {
   showError("error", view.error ?? "");
   // After an error the last known locks stay visible, but are marked as stale.
   document.body.dataset.stale = view.error ? "yes" : "no";
-  if (view.locks === null) {
-    // An unreachable server must not look like a server without locks.
-    at("count").textContent = "Unknown: the lock server is not responding.";
-    latest = null;
-    at("locks").replaceChildren();
-    at("empty").hidden = true;
-    return;
-  }
-  latest = view;
-  for (const { kind, colour } of view.locks) colours.set(kind, colour);
-  chips(view.locks);
-  const rank = RANKS[at("filter").elements.order.value];
-  const shown = view.locks.filter((lock) => !hidden.has(lock.kind)).sort((one, other) => rank(other) - rank(one));
-  const names = new Set(view.locks.map((lock) => lock.name));
-  for (const name of cards.keys()) if (!names.has(name)) cards.delete(name);
-  for (const key of longest.keys()) if (!names.has(key.slice(0, key.lastIndexOf("\n")))) longest.delete(key);
-  const container = at("locks");
-  const elements = shown.map(card);
+  latest = view.locks && view;
+  query.page = view.page;
+  const { locks, skipped, matching, totals: { kinds, held, waiters, disconnected } } = view;
+  const total = Object.values(kinds).reduce((sum, number) => sum + number, 0);
+  const end = skipped + (locks?.length ?? 0);
+  showRows(locks ?? []);
+  showKinds(kinds, total);
   if (at("dialog").open) showHoldersToUnlock();
-  // Move only the cards whose position changed.
-  elements.forEach((element, index) => {
-    if (container.children[index] !== element) container.insertBefore(element, container.children[index] ?? null);
-  });
-  while (container.children.length > elements.length) container.lastChild.remove();
-  at("empty").hidden = view.locks.length > 0;
-  const held = view.locks.filter((lock) => lock.state === "held").length;
-  const all = view.more ? `the first ${count(view.locks.length)} found` : `${count(view.locks.length)} in total`;
-  at("count").textContent = `${all}, ${count(held)} held${view.error ? ", when they were last seen" : ""}`;
+  const all = view.more ? `The first ${count(total)} found` : `${count(total)} in total`;
+  const summary = `${all}, ${count(held)} held${waiters > 0 ? `, ${count(waiters)} waiting` : ""}${view.error ? ", when they were last seen" : ""}`;
+  // An unreachable server must not look like a server without locks.
+  at("count").textContent = locks ? summary : "Unknown: the lock server is not responding.";
+  at("empty").hidden = locks?.length !== 0;
+  at("disconnected").hidden = disconnected === 0;
+  at("disconnected").textContent = `${count(disconnected)} not connected`;
+  at("pager").hidden = matching === 0 || locks.length === total;
+  at("range").textContent = `${count(skipped + 1)}–${count(end)} of ${count(matching)}`;
+  at("previous").disabled = skipped === 0;
+  at("next").disabled = end === matching;
+}
+
+// Keeps the dialog's holders up to date, because a holder may reconnect while the operator types the reason.
+function showHoldersToUnlock() {
+  const { name, holders } = lockToUnlock;
+  const current = latest?.error ? [] : lockNamed(name)?.holders ?? [];
+  const state = (one) => connection(current.find(({ owner }) => owner === one.owner) ?? { connected: null });
+  const named = holders.slice(0, MAX_HOLDERS).map((one) => `${who(one, true).textContent}: ${state(one)}`);
+  if (holders.length > named.length) named.push(`and ${count(holders.length - named.length)} more`);
+  at("unlock-holders").textContent = named.join(", ") || "nobody (in cooldown)";
 }
 
 function showError(id, words) {
@@ -270,21 +249,38 @@ async function forceUnlock(event) {
   }
 }
 
-function listen(pattern) {
-  events?.close();
+// Changes the query, and listens to its results. Any change but that of the page leads to the first page.
+function listen(change) {
+  Object.assign(query, { page: 0 }, change);
+  for (const button of at("locks").tHead.querySelectorAll("button")) {
+    button.parentElement.ariaSort = button.value !== query.order ? null : button.value === "name" ? "ascending" : "descending";
+  }
   const link = (state, label) => {
     at("link").dataset.state = state;
     at("link").textContent = label;
   };
-  link("waiting", "connecting");
-  events = new EventSource(address(`/api/locks/events?pattern=${encodeURIComponent(pattern)}`));
-  events.addEventListener("open", () => link("open", "live"));
+  const parameters = new URLSearchParams(query);
+  if (connecting !== live) connecting.close();
+  const events = new EventSource(address(`/api/locks/events?${parameters}`));
+  connecting = events;
+  // The previous stream stays open until now. Otherwise the console would stop polling, and have to scan again.
+  const takeOver = (state, label) => {
+    if (events !== connecting) return;
+    if (events !== live) live?.close();
+    live = events;
+    link(state, label);
+  };
+  events.addEventListener("open", () => takeOver("waiting", "loading"));
   events.addEventListener("error", () => {
-    link("lost", "not connected");
+    takeOver("lost", "not connected");
     // The browser does not retry a refused event stream, and hides the reason. A plain request returns it.
-    if (events.readyState === EventSource.CLOSED) call(`/api/locks?pattern=${encodeURIComponent(pattern)}`).catch((error) => showError("error", error.message));
+    if (events.readyState === EventSource.CLOSED) call(`/api/locks?${parameters}`).catch((error) => showError("error", error.message));
   });
-  events.addEventListener("locks", (event) => show(JSON.parse(event.data)));
+  events.addEventListener("locks", (event) => {
+    if (events !== connecting) return;
+    link("open", "live");
+    show(JSON.parse(event.data));
+  });
 }
 
 async function start() {
@@ -296,14 +292,31 @@ async function start() {
   at("server").textContent = session.server;
   at("mode").textContent = session.read_only ? "read only" : "";
   at("pattern").value = session.pattern;
-  listen(session.pattern);
+  listen({ pattern: session.pattern });
 }
 
 at("filter").addEventListener("submit", (event) => {
   event.preventDefault();
-  listen(at("pattern").value.trim() || "*");
+  listen({ pattern: at("pattern").value.trim() || "*", holder: at("holder").value.trim() });
 });
-at("order").addEventListener("change", () => latest && show(latest));
+at("kinds").addEventListener("change", (event) => listen({ kind: event.target.value }));
+at("disconnected").addEventListener("click", () => {
+  at("holder").value = "not connected";
+  listen({ holder: at("holder").value, kind: "" });
+});
+at("previous").addEventListener("click", () => listen({ page: Math.max(0, query.page - 1) }));
+at("next").addEventListener("click", () => listen({ page: query.page + 1 }));
+at("locks").addEventListener("click", (event) => {
+  const button = event.target.closest("button");
+  if (!button) return;
+  if (button.value) return listen({ order: button.value });
+  const { name } = button.closest("tbody").dataset;
+  if (button.matches(".unlock")) return openUnlockDialog(lockNamed(name));
+  if (!expanded.delete(name)) expanded.add(name);
+  // Changed in place, so that the button keeps the focus.
+  button.setAttribute("aria-expanded", expanded.has(name));
+  showRows(latest.locks);
+});
 at("unlock").addEventListener("submit", forceUnlock);
 at("unlock-cancel").addEventListener("click", () => at("dialog").close());
 start();

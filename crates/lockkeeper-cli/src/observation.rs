@@ -1,6 +1,7 @@
 //! Polls the locks that match a pattern, for `ls`, `watch` and the console.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::report::{LockReport, LockState, report};
 
-/// Full scans start at least this many scan durations apart, to limit the load on the server.
+/// Scans, and refreshes of the known names, start at least this many of their durations apart. That limits
+/// the load on the server.
 const SCAN_INTERVAL_FACTOR: u32 = 5;
 /// How many known names are inspected concurrently.
 const MAX_CONCURRENT_INSPECTIONS: usize = 16;
@@ -66,8 +68,10 @@ pub struct Observation {
     pattern: String,
     limit: usize,
     every: Duration,
-    snapshot: Snapshot,
+    snapshot: Arc<Snapshot>,
     next_scan: Instant,
+    /// How long it takes to inspect the known names.
+    refresh_time: Duration,
 }
 
 impl Observation {
@@ -83,8 +87,9 @@ impl Observation {
             pattern: pattern.to_owned(),
             limit: usize::try_from(limit).unwrap_or(usize::MAX),
             every,
-            snapshot: Snapshot::default(),
+            snapshot: Arc::default(),
             next_scan: Instant::now(),
+            refresh_time: Duration::ZERO,
         })
     }
 
@@ -93,20 +98,23 @@ impl Observation {
     /// # Errors
     ///
     /// Those of [`lockkeeper::Scan::next`]. The previous snapshot is kept.
-    pub async fn poll(&mut self) -> Result<&Snapshot, Error> {
+    pub async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
         let begun = Instant::now();
         if begun >= self.next_scan {
-            self.snapshot = Snapshot::read(&self.keeper, &self.pattern, self.limit).await?;
+            self.snapshot = Arc::new(Snapshot::read(&self.keeper, &self.pattern, self.limit).await?);
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
+            // A scan inspects the names too.
+            self.refresh_time = self.refresh_time.min(begun.elapsed());
         } else {
             self.refresh().await?;
+            self.refresh_time = begun.elapsed();
         }
         Ok(&self.snapshot)
     }
 
-    /// Sleeps until the next poll is due.
+    /// Sleeps until the next poll is due. The pause grows with the number of locks.
     pub async fn pause(&self) {
-        tokio::time::sleep(self.every).await;
+        tokio::time::sleep(pause_after_scan(self.refresh_time, self.every)).await;
     }
 
     async fn refresh(&mut self) -> Result<(), Error> {
@@ -118,7 +126,7 @@ impl Observation {
             }
         }
         all.retain(|found| found.kind.is_some());
-        self.snapshot = Snapshot::of(&self.keeper, all, self.snapshot.more).await;
+        self.snapshot = Arc::new(Snapshot::of(&self.keeper, all, self.snapshot.more).await);
         Ok(())
     }
 }
@@ -172,6 +180,7 @@ fn without_times(lock: &LockReport) -> LockReport {
 mod tests {
     use super::{Change, Observation, Snapshot, changes};
     use lockkeeper::Keeper;
+    use std::sync::Arc;
     use std::time::Duration;
 
     const INTERVAL: Duration = Duration::from_millis(1);
@@ -180,8 +189,8 @@ mod tests {
     async fn added_changed_and_removed_locks_are_reported() {
         let keeper = Keeper::embedded();
         let mut observation = Observation::new(keeper.clone(), "o:*", 10, INTERVAL).expect("a pattern");
-        assert_eq!(observation.poll().await.expect("a snapshot"), &Snapshot::default());
-        let mut before = Snapshot::default();
+        assert_eq!(observation.poll().await.expect("a snapshot"), &Arc::default());
+        let mut before = Arc::<Snapshot>::default();
         let mut reported = async || {
             observation.pause().await;
             let now = observation.poll().await.expect("a snapshot").clone();
@@ -225,6 +234,22 @@ mod tests {
                 return;
             }
         }
+    }
+
+    #[tokio::test]
+    async fn the_pause_grows_with_the_duration_of_a_refresh() {
+        let keeper = Keeper::embedded();
+        let mut guards = Vec::new();
+        for number in 0..1_000 {
+            guards.push(keeper.mutex(format!("o:{number}")).lock().await.expect("it is free"));
+        }
+        let mut observation = Observation::new(keeper, "*", 1_000, Duration::ZERO).expect("a pattern");
+        observation.poll().await.expect("a scan");
+        observation.next_scan += Duration::from_secs(3_600);
+        observation.poll().await.expect("a refresh");
+        let begun = std::time::Instant::now();
+        observation.pause().await;
+        assert!(!observation.refresh_time.is_zero() && begun.elapsed() >= observation.refresh_time * 4);
     }
 
     #[tokio::test]

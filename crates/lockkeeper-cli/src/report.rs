@@ -54,7 +54,7 @@ pub struct HolderReport {
     pub candidate: Option<String>,
 }
 
-/// The process of a holder.
+/// The process of a holder or a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ProcessReport {
     /// The host name.
@@ -66,12 +66,17 @@ pub struct ProcessReport {
 }
 
 /// One waiter that is recorded on the server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct WaiterReport {
     /// The waiter's owner id.
     pub owner: String,
     /// Milliseconds until the waiter's entry expires, unless the waiter refreshes it.
     pub ttl_ms: Option<u64>,
+    /// The waiter's process, if it is known.
+    pub process: Option<ProcessReport>,
+    /// That process in words.
+    #[serde(skip)]
+    pub description: Option<String>,
 }
 
 /// A lock as found on the server. The order of the fields is the order in JSON.
@@ -106,6 +111,14 @@ fn as_text<S: Serializer>(kind: &Option<ObjectKind>, serializer: S) -> Result<S:
     kind.map(|kind| kind.to_string()).serialize(serializer)
 }
 
+fn process_of(holder: &Holder) -> Option<ProcessReport> {
+    holder.process.clone().map(|process| ProcessReport {
+        host: process.host,
+        pid: process.pid,
+        program: process.program,
+    })
+}
+
 fn is_connected(holder: &Holder) -> Option<bool> {
     holder.process.as_ref()?.connected
 }
@@ -122,11 +135,7 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
             holds: holder.holds,
             ttl_ms: holder.time_left.map(milliseconds),
             owner_hash: holder.owner_hash(),
-            process: holder.process.clone().map(|process| ProcessReport {
-                host: process.host,
-                pid: process.pid,
-                program: process.program,
-            }),
+            process: process_of(holder),
             held_ms: holder.held_for.map(milliseconds),
             connected: is_connected(holder),
             description: match is_connected(holder) {
@@ -142,6 +151,8 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
     let waiters = found.waiting.iter().map(|waiter| WaiterReport {
         owner: waiter.owner.clone(),
         ttl_ms: waiter.time_left.map(milliseconds),
+        process: process_of(waiter),
+        description: waiter.process.as_ref().map(ToString::to_string),
     });
     LockReport {
         name: found.name.clone(),

@@ -15,7 +15,7 @@ pub const CONSOLE_TOKEN_VARIABLE: &str = "LOCKKEEPER_CONSOLE_TOKEN";
 
 /// Notes for `console --help` and the manual.
 pub const CONSOLE_NOTES: &str = "\
-Serves a live web page of all locks and synchronizers that match a pattern, with kind, holders, fencing token, time \
+Serves a live table of all locks and synchronizers that match a pattern, with kind, holders, fencing token, time \
 left and waiters in queue order. Owner ids are abbreviated, because a full id is enough to release its lock.
 
 An operator can force-unlock a lock from the page. That takes a reason, and the token that is printed at startup. Each \
@@ -56,11 +56,11 @@ pub struct ConsoleArguments {
     #[arg(long = "metrics-pattern", value_name = "PATTERN")]
     pub metrics_patterns: Vec<String>,
 
-    /// The maximum number of locks to show, and to count per pattern in /metrics
-    #[arg(long, value_name = "NUMBER", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=5_000))]
+    /// The maximum number of locks to read per pattern, for the page and for /metrics
+    #[arg(long, value_name = "NUMBER", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub limit: u32,
 
-    /// The pause between two refreshes
+    /// The pause between two refreshes; it grows to four times the duration of a refresh
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 

@@ -14,7 +14,8 @@ free lock has no key and is not listed.
 
 A holder that uses Lockkeeper is shown with its program, host and pid, the age of its hold, and whether it is still \
 connected. That last check needs +client|list. A process that is not connected may still work until its lease expires. \
-The digits in brackets are the field \"owner\" in the holder's log.
+The digits in brackets are the field \"owner\" in the holder's log. A waiter is shown with its program, host and pid \
+too.
 
 Some layouts are ambiguous. An integer without an expiry may be a semaphore, a latch or any other counter. A short \
 string with an expiry may be a plain lock or a cache entry. Choose a PATTERN that excludes unrelated keys.
@@ -65,7 +66,7 @@ pub struct WatchArguments {
     #[command(flatten)]
     pub filter: FilterArguments,
 
-    /// The pause between two refreshes; on a server with many keys, the scan for new names runs less often
+    /// The pause between two refreshes; it grows with many locks, and new names are found later among many keys
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 

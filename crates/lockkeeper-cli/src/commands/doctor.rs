@@ -60,5 +60,6 @@ fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
         guarantee,
         findings: findings.collect(),
         trials: trials.collect(),
+        acl_rule: diagnosis.acl_rule.clone(),
     }
 }

@@ -2,10 +2,10 @@
 
 use super::pollers::PollResult;
 use super::problem::Problem;
+use super::table::{TablePage, TableQuery};
 use super::unlock::UnlockRequest;
 use super::{ConsoleState, access, assets};
-use crate::output::{to_json, with_abbreviated_owners};
-use crate::report::LockReport;
+use crate::output::to_json;
 use crate::runtime::spawn;
 use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request};
 use axum::http::{Method, StatusCode, Uri, header};
@@ -13,8 +13,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use futures_util::stream;
-use lockkeeper::ObjectKind;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,100 +99,30 @@ fn session(state: &ConsoleState) -> Result<Response, Problem> {
     })
 }
 
-#[derive(Debug, Deserialize)]
-struct LocksQuery {
-    pattern: Option<String>,
-}
-
-/// Subscribes to the pattern in the query string, or to the console's default pattern.
-fn subscribe(state: &ConsoleState, uri: &Uri) -> Result<watch::Receiver<PollResult>, Problem> {
-    let Query(LocksQuery { pattern }) = Query::try_from_uri(uri)
+/// Parses the query string, and subscribes to its pattern or else to the console's default pattern.
+fn subscribe(state: &ConsoleState, uri: &Uri) -> Result<(TableQuery, watch::Receiver<PollResult>), Problem> {
+    let Query(query) = Query::<TableQuery>::try_from_uri(uri)
         .map_err(|rejection| Problem::new(rejection.status(), "Invalid request", rejection.body_text()))?;
-    match pattern.filter(|pattern| !pattern.is_empty()) {
-        None => state.pollers.watch(&state.pattern),
-        Some(pattern) if pattern.len() <= MAX_PATTERN_BYTES => state.pollers.watch(&pattern),
-        Some(_) => Err(Problem::new(
+    let latest = match &*query.pattern {
+        "" => state.pollers.watch(&state.pattern),
+        pattern if pattern.len() <= MAX_PATTERN_BYTES => state.pollers.watch(pattern),
+        _ => Err(Problem::new(
             StatusCode::BAD_REQUEST,
             "The pattern is too long",
             format!("at most {MAX_PATTERN_BYTES} bytes"),
         )),
-    }
+    };
+    Ok((query, latest?))
 }
 
-/// The list of locks that is sent to the page.
-#[derive(Serialize)]
-struct LockList {
-    /// The last known locks. `None` means that no poll has succeeded yet, not that there are no locks.
-    locks: Option<Vec<LockCard>>,
-    more: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-}
-
-#[derive(Serialize)]
-struct LockCard {
-    #[serde(flatten)]
-    lock: LockReport,
-    /// Whether the page offers a force unlock.
-    can_unlock: bool,
-    /// The heading above the waiters.
-    waiters_heading: &'static str,
-    /// Whether the waiters are listed in queue order.
-    waiters_ordered: bool,
-    /// The name of a colour in `paper.css`.
-    colour: &'static str,
-}
-
-impl LockCard {
-    fn new(lock: LockReport, read_only: bool) -> Self {
-        let (waiters_heading, waiters_ordered) = match lock.kind {
-            Some(ObjectKind::Mutex | ObjectKind::FairMutex) => ("waiting, in this order", true),
-            _ if lock.holders.iter().any(|holder| holder.session.is_some()) => ("waiting, in this order", true),
-            Some(ObjectKind::RwLock) => ("writers waiting", false),
-            Some(ObjectKind::Barrier) => ("at the barrier", false),
-            _ => ("waiting", false),
-        };
-        Self {
-            can_unlock: !read_only
-                && lock.kind.is_some_and(ObjectKind::has_holders)
-                && (!lock.holders.is_empty() || lock.cooldown_ms.is_some()),
-            waiters_heading,
-            waiters_ordered,
-            colour: match lock.kind {
-                Some(ObjectKind::Mutex) => "teal",
-                Some(ObjectKind::FairMutex) => "green",
-                Some(ObjectKind::RwLock) => "pink",
-                Some(ObjectKind::Election) => "blue",
-                Some(ObjectKind::Semaphore | ObjectKind::CountingSemaphore) => "cyan",
-                Some(ObjectKind::Latch | ObjectKind::Number) => "amber",
-                Some(ObjectKind::Barrier) => "violet",
-                _ => "grey",
-            },
-            lock: with_abbreviated_owners(lock),
-        }
-    }
-}
-
-impl LockList {
-    fn new(latest: &PollResult, read_only: bool) -> Self {
-        let snapshot = latest.snapshot.as_ref();
-        let card = |lock: &LockReport| LockCard::new(lock.clone(), read_only);
-        Self {
-            locks: snapshot.map(|snapshot| snapshot.locks.values().map(card).collect()),
-            more: snapshot.is_some_and(|snapshot| snapshot.more),
-            error: latest.error.clone(),
-        }
-    }
-}
-
-/// `GET /api/locks`: the current locks.
+/// `GET /api/locks`: one page of the current locks.
 async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
-    let mut latest = subscribe(state, uri)?;
+    let (query, mut latest) = subscribe(state, uri)?;
     let latest = latest
         .wait_for(|latest| latest.snapshot.is_some() || latest.error.is_some())
         .await;
     match latest {
-        Ok(latest) => json_response(&LockList::new(&latest, state.unlocker.is_none())),
+        Ok(latest) => json_response(&TablePage::new(&latest, &query, state.unlocker.is_none())),
         Err(_) => Err(Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "The console is shutting down",
@@ -202,26 +131,29 @@ async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     }
 }
 
-/// `GET /api/locks/events`: the locks after each change, as server-sent events named `locks`.
+/// `GET /api/locks/events`: that page after each change, as server-sent events named `locks`.
 fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
-    let mut latest = subscribe(state, uri)?;
+    let (query, mut latest) = subscribe(state, uri)?;
     latest.mark_changed();
     let read_only = state.unlocker.is_none();
-    let events = stream::unfold((latest, state.stop.clone()), move |(mut latest, stop)| async move {
-        loop {
-            // End the stream on shutdown, so that an open page does not delay the exit.
-            stop.run_until_cancelled(latest.changed()).await?.ok()?;
-            let list = {
-                let latest = latest.borrow_and_update();
-                if latest.snapshot.is_none() && latest.error.is_none() {
-                    continue;
-                }
-                LockList::new(&latest, read_only)
-            };
-            let event = Event::default().event("locks").data(to_json(&list).ok()?);
-            return Some((Ok::<_, Infallible>(event), (latest, stop)));
-        }
-    });
+    let events = stream::unfold(
+        (latest, query, state.stop.clone()),
+        move |(mut latest, query, stop)| async move {
+            loop {
+                // End the stream on shutdown, so that an open page does not delay the exit.
+                stop.run_until_cancelled(latest.changed()).await?.ok()?;
+                let page = {
+                    let latest = latest.borrow_and_update();
+                    if latest.snapshot.is_none() && latest.error.is_none() {
+                        continue;
+                    }
+                    TablePage::new(&latest, &query, read_only)
+                };
+                let event = Event::default().event("locks").data(to_json(&page).ok()?);
+                return Some((Ok::<_, Infallible>(event), (latest, query, stop)));
+            }
+        },
+    );
     Ok(Sse::new(events)
         .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
         .into_response())

@@ -10,6 +10,7 @@
 //! - `metrics`: the endpoint for Prometheus
 //! - `pollers`: one poller per pattern, shared by all open pages
 //! - `problem`: error responses
+//! - `table`: filtering, sorting and paging
 //! - `throttle`: the limit on guessing the password and the token
 //! - `tls`: the TLS handshake
 //! - `unlock`: force unlock and its audit log
@@ -24,6 +25,7 @@ mod http;
 mod metrics;
 mod pollers;
 mod problem;
+mod table;
 mod throttle;
 #[cfg(feature = "tls")]
 mod tls;

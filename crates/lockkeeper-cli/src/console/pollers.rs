@@ -19,7 +19,7 @@ const MAX_PATTERNS: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PollResult {
     /// `None` until a poll succeeds.
-    pub(super) snapshot: Option<Snapshot>,
+    pub(super) snapshot: Option<Arc<Snapshot>>,
     /// The error of the last poll, if it failed.
     pub(super) error: Option<String>,
 }
@@ -75,7 +75,7 @@ impl Pollers {
         loop {
             let latest = match observation.poll().await {
                 Ok(snapshot) => PollResult {
-                    snapshot: Some(snapshot.clone()),
+                    snapshot: Some(Arc::clone(snapshot)),
                     error: None,
                 },
                 Err(error) => PollResult {

@@ -5,6 +5,10 @@ use super::text::{sanitized, write_json};
 use serde::Serialize;
 use std::io::{self, Write};
 
+const ACL_INTRODUCTION: &str = "\
+To confine a user to this prefix, run the following on each server, with your own USER and PASSWORD.
+It allows every object. An operator also needs +scan +client|list, which reveal all keys and clients.";
+
 /// The deployment's row in the guide's table of guarantees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GuaranteeReport {
@@ -58,6 +62,9 @@ pub struct DiagnosisReport {
     /// The trials. Only the first report, which covers the whole deployment, has them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<TrialReport>,
+    /// The ACL rules that confine a user to the URL's prefix. Only the first report has them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acl_rule: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -79,6 +86,10 @@ pub fn write_diagnoses(out: &mut dyn Write, servers: &[DiagnosisReport], json: b
             writeln!(out)?;
         }
         write_server(out, server, paint)?;
+    }
+    // The rule is one line, so that it can be pasted. It comes from the URL, not from a server.
+    if let Some(rule) = servers.first().and_then(|whole| whole.acl_rule.as_ref()) {
+        writeln!(out, "\n{ACL_INTRODUCTION}\n\nACL SETUSER USER on >PASSWORD {rule}")?;
     }
     Ok(())
 }
@@ -152,6 +163,7 @@ mod tests {
                 verdict: "fails".to_owned(),
                 detail: "no".to_owned(),
             }],
+            acl_rule: None,
         }
     }
 

@@ -158,7 +158,10 @@ fn row(lock: &LockReport) -> Vec<Cell> {
         .holders
         .iter()
         .any(|holder| holder.ttl_ms.is_none() && holder.session.is_none());
-    let waiters = lock.waiters.iter().map(|waiter| abbreviation_for(lock)(&waiter.owner));
+    let waiters = lock.waiters.iter().map(|waiter| match &waiter.description {
+        Some(process) => sanitized(process),
+        None => abbreviation_for(lock)(&waiter.owner),
+    });
     let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
     vec![
         Cell::new(sanitized(&lock.name)),
@@ -267,7 +270,7 @@ mod tests {
             waiters: (0..6)
                 .map(|number| WaiterReport {
                     owner: format!("8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:{number}"),
-                    ttl_ms: None,
+                    ..WaiterReport::default()
                 })
                 .collect(),
             counts: BTreeMap::new(),

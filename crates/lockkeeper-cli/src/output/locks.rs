@@ -51,7 +51,7 @@ pub fn write_lock(out: &mut dyn Write, lock: &LockReport, json: bool, paint: Pai
         writeln!(
             out,
             "  waiter  {}{}",
-            sanitized(&waiter.owner),
+            sanitized(waiter.description.as_ref().unwrap_or(&waiter.owner)),
             left.unwrap_or_default()
         )?;
     }
@@ -179,6 +179,7 @@ mod tests {
         lock.waiters = vec![WaiterReport {
             owner: "b:8".to_owned(),
             ttl_ms: Some(5_000),
+            ..WaiterReport::default()
         }];
         lock.counts = BTreeMap::from([("acquired", 2), ("available", -1)]);
         assert_eq!(
@@ -191,8 +192,8 @@ mod tests {
         let json = printed(|out| write_lock(out, &lock, true, Paint::new(false)));
         assert!(
             json.contains(
-                "\"mode\":\"write\",\"candidate\":\"node\\r7\"}],\"waiters\":[{\"owner\":\"b:8\",\"ttl_ms\":5000}],\
-                 \"counts\":{\"acquired\":2,\"available\":-1},\"cooldown_ms\":1500,"
+                "\"mode\":\"write\",\"candidate\":\"node\\r7\"}],\"waiters\":[{\"owner\":\"b:8\",\"ttl_ms\":5000,\
+                 \"process\":null}],\"counts\":{\"acquired\":2,\"available\":-1},\"cooldown_ms\":1500,"
             ),
             "{json}"
         );

@@ -124,7 +124,8 @@ impl Name {
         }
     }
 
-    fn has_tag(&self) -> bool {
+    /// Whether the stored name has its own hash tag.
+    pub(crate) fn has_tag(&self) -> bool {
         self.stored.contains('{')
     }
 }

@@ -74,11 +74,13 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
     is_hex && !rest.is_empty() && parts.map(str::len).eq([8, 4, 4, 4, 12])
 }
 
-/// The keeper that created an owner id or a permit id. `None` for the ids of other libraries.
+/// The keeper that created an owner id, or one or more permit ids. `None` for the ids of other libraries.
 pub(crate) fn process_of(text: &str) -> Option<ProcessId> {
     let mut parts = text.split(':');
     let id = match (parts.next()?, parts.next()) {
-        (permit, None) => permit.get(PERMIT_DIGITS / 2..)?.strip_prefix(PERMIT_MARK)?,
+        (permits, None) if permits.len().is_multiple_of(PERMIT_DIGITS) => permits
+            .get(PERMIT_DIGITS / 2..PERMIT_DIGITS)?
+            .strip_prefix(PERMIT_MARK)?,
         (uuid, Some(number)) if number.len() == 19 && has_owner_shape(text) => uuid.rsplit('-').next()?,
         _ => return None,
     };

@@ -16,6 +16,11 @@ pub struct Diagnosis {
     pub findings: Vec<Finding>,
     /// What was tried on the deployment. Only its first diagnosis has trials.
     pub trials: Vec<Trial>,
+    /// The rules for `ACL SETUSER` that allow every object under the URL's `prefix`, and no other names.
+    ///
+    /// They leave out the commands [for operators](crate::guide::security#acl-permissions). Only the first diagnosis
+    /// of a Redis deployment with a prefix has them.
+    pub acl_rule: Option<String>,
 }
 
 impl Diagnosis {
@@ -27,6 +32,7 @@ impl Diagnosis {
             guarantee,
             findings: findings.0,
             trials: Vec::new(),
+            acl_rule: None,
         }
     }
 

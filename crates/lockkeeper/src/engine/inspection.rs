@@ -42,8 +42,9 @@ pub struct Inspection {
     /// Redis has no record of other waiters. etcd and ZooKeeper list every waiting reader and caller of a fair mutex,
     /// and otherwise the first waiter of each process.
     ///
-    /// A waiter has only its `owner`, and as `time_left` the time until its entry expires unless it is refreshed. A
-    /// fair mutex refreshes only the front of its queue, so a live waiter further back may show zero.
+    /// A waiter has only its `owner`, its `process`, and as `time_left` the time until its entry expires unless it is
+    /// refreshed. A fair mutex refreshes only the front of its queue, so a live waiter further back may show zero. Only
+    /// the first 256 processes are described.
     pub waiting: Vec<Holder>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,

@@ -12,8 +12,8 @@ use crate::service::operation::ask_once;
 impl Keeper {
     /// Reads the state of any kind of object, without changing it.
     ///
-    /// Each [`Holder`] comes with its process and the age of its hold, as far as they are
-    /// [known](crate::guide::observing#who-holds-it).
+    /// Each [`Holder`] comes with its process and the age of its hold, and each waiter with its process, as far as
+    /// they are [known](crate::guide::observing#who-holds-it).
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`].
@@ -68,12 +68,13 @@ impl Keeper {
         Box::pin(async move {
             let mut found = self.read_name(&name).await?;
             self.core.describe(&mut found.holders).await;
+            self.core.describe(&mut found.waiting).await;
             let name = name.as_str().to_owned();
             Ok(Inspection { name, ..found })
         })
     }
 
-    /// Inspects `name` without looking up the processes of its holders.
+    /// Inspects `name` without looking up the processes of its holders and waiters.
     pub(super) async fn read_name(&self, name: &Name) -> Result<Inspection, Error> {
         let (step, wanted) = (Inspect(name.clone()), ObjectKind::Other("name"));
         Ok(*ask_once(&self.core, step, "inspecting", name, wanted).await?)

@@ -1,4 +1,4 @@
-//! Keeps the record of this process on the server, and finds the processes of holders.
+//! Keeps the record of this process on the server, and finds the processes of holders and waiters.
 //!
 //! All of this is best effort. A failed request leaves a holder undescribed, and never fails a call.
 
@@ -35,7 +35,7 @@ const RECORD_EXTRA_TTL: Duration = Duration::from_secs(10 * 60);
 /// How long replies about other processes are reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
-/// The most records that are read for one object.
+/// The most records that are read for the holders of one object, and again for its waiters.
 const MAX_RECORD_READS: usize = 256;
 
 /// Controls the task that writes the record of this process.
@@ -115,11 +115,12 @@ impl Core {
         })
     }
 
-    /// Describes the processes of holders by their records.
+    /// Describes the processes of holders or waiters by their records. If there are too many, it describes the first.
     pub(crate) async fn describe(&self, holders: &mut [Holder]) {
         let undescribed = holders.iter().filter(|holder| holder.process.is_none());
-        let ids: HashSet<_> = undescribed.filter_map(|holder| process_of(&holder.owner)).collect();
-        let records = self.records(ids.into_iter().take(MAX_RECORD_READS).collect()).await;
+        let mut seen = HashSet::new();
+        let ids = undescribed.filter_map(|holder| process_of(&holder.owner).filter(|id| seen.insert(*id)));
+        let records = self.records(ids.take(MAX_RECORD_READS).collect()).await;
         for holder in holders {
             if let Some(record) = process_of(&holder.owner).and_then(|id| records.get(&id)) {
                 holder.process = Some(record.process.clone());

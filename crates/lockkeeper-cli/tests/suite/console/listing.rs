@@ -38,6 +38,25 @@ async fn a_holder_is_named_before_and_after_its_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_is_named() {
+    let server = RedisServer::start();
+    let _holder = holder(&server, &[], "job").await;
+    let url = format!("{}?client-name=orders", server.url());
+    let mutex = Keeper::connect(&url).await.expect("a server").mutex("job");
+    let waiting = tokio::spawn(async move { mutex.lock().await });
+    wait_until("it waits", TIMEOUT, async || {
+        listed(&server.url(), &[])["job"]["waiters"][0]["process"]["program"] == "orders"
+    })
+    .await;
+    let pid = format!("(pid {})", std::process::id());
+    for (words, start) in [(&["ls"][..], " orders on "), (&["show", "job"], "waiter  orders on ")] {
+        let printed = text(&run(&server.url(), words).stdout);
+        assert!(printed.contains(start) && printed.contains(&pid), "{printed}");
+    }
+    waiting.abort();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redisson_objects_are_listed_with_their_kind() {
     let started = std::time::Instant::now();
     let server = RedisServer::start();

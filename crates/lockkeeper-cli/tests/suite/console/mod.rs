@@ -6,6 +6,8 @@ mod http;
 pub(crate) mod listing;
 mod monitoring;
 mod page;
+mod prefix;
+mod scene;
 pub(crate) mod stage;
 pub(crate) mod unlock;
 pub(crate) mod watching;

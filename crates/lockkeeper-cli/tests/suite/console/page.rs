@@ -1,23 +1,13 @@
-//! The page in a headless browser. These tests also take the README's screenshots. To update them, run
-//! `LOCKKEEPER_SCREENSHOTS=1 ./test -p lockkeeper-cli --test suite console::page`.
+//! The page in a headless browser.
 
-use super::stage::{
-    Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, picture_folder, write_redisson_objects,
-};
-use lockkeeper::Keeper;
+use super::stage::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, write_redisson_objects};
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{Authority, RedisServer, wait_until};
 use serde_json::json;
 
-const DESK: Window = Window {
+pub(super) const DESK: Window = Window {
     width: 1280,
     height: 900,
-    dark: false,
-};
-const NIGHT: Window = Window { dark: true, ..DESK };
-const PHONE: Window = Window {
-    width: 390,
-    height: 844,
     dark: false,
 };
 
@@ -27,7 +17,7 @@ async fn opened(window: Window, url: &str) -> Option<Browser> {
     Some(browser)
 }
 
-async fn visit(browser: &Browser, url: &str) {
+pub(super) async fn visit(browser: &Browser, url: &str) {
     browser.visit(url).await;
     wait_until("the page is live", TIMEOUT, async || {
         browser.text("#link").await == "live"
@@ -35,13 +25,13 @@ async fn visit(browser: &Browser, url: &str) {
     .await;
 }
 
-/// The selector of a name's card.
-fn card(name: &str) -> String {
+/// The selector of a name's row.
+pub(super) fn row(name: &str) -> String {
     let escaped = name.replace('\\', "\\\\").replace('"', "\\\"");
-    format!("li[data-name=\"{escaped}\"]")
+    format!("tbody[data-name=\"{escaped}\"]")
 }
 
-async fn shows(browser: &Browser, selector: &str, text: &str) {
+pub(super) async fn shows(browser: &Browser, selector: &str, text: &str) {
     wait_until(&format!("{selector} shows {text}"), TIMEOUT, async || {
         let seen = browser.text(selector).await;
         if seen.contains(text) { Ok(()) } else { Err(seen) }
@@ -66,18 +56,21 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
         return;
     };
     shows(&browser, "#count", "6 in total, 6 held").await;
-    shows(&browser, &card("order:1"), JAVA_SHOWN).await;
-    for text in ["2 holds", "token", "7", "left", "connection unknown"] {
-        shows(&browser, &card("order:1"), text).await;
+    shows(&browser, &row("order:1"), JAVA_SHOWN).await;
+    for name in ["order:1", "queue"] {
+        browser.click(&format!("{} .expand", row(name))).await;
+    }
+    for text in ["2 holds", "token\n7", "left", "connection unknown"] {
+        shows(&browser, &row("order:1"), text).await;
     }
     let order = browser
-        .run("return [...document.querySelectorAll('li[data-name=queue] .waiters li')].map((one) => one.textContent)");
+        .run("return [...document.querySelectorAll('[data-name=queue] .waiters li')].map((one) => one.textContent)");
     assert_eq!(order.await, json!(["8f0c5b1e…:43", "9d0c5b1e…:7"]));
-    shows(&browser, &card("prices"), "reads").await;
-    shows(&browser, &card("permits"), "semaphore").await;
+    shows(&browser, &row("prices"), "reading").await;
+    shows(&browser, &row("permits"), "semaphore").await;
 
     // Markup in a name is shown as text and is not executed.
-    shows(&browser, &card(MARKUP), MARKUP).await;
+    shows(&browser, &row(MARKUP), MARKUP).await;
     assert_eq!(browser.run("return document.title").await, "Lockkeeper console");
     assert_eq!(
         browser
@@ -85,14 +78,14 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
             .await,
         0
     );
-    browser.click(&format!("{} button", card(MARKUP))).await;
+    browser.click(&format!("{} .unlock", row(MARKUP))).await;
     assert_eq!(browser.text("#unlock-name").await, MARKUP);
     browser.click("#unlock-cancel").await;
 
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
-    shows(&browser, &card("order:2"), "no expiry").await;
+    shows(&browser, &row("order:2"), "no expiry").await;
     execute(&server, &["DEL", "order:2"]).await;
-    is_gone(&browser, &card("order:2")).await;
+    is_gone(&browser, &row("order:2")).await;
 
     let _older = holder(&server, &[], "z-older").await;
     let _newer = holder(&server, &[], "z-newer").await;
@@ -101,9 +94,9 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
         ("waiters", ["queue", MARKUP]),
         ("name", [MARKUP, "hand-written"]),
     ] {
-        browser.click(&format!("#order [value={order}]")).await;
-        shows(&browser, "#locks > :nth-child(1) h2", first[0]).await;
-        shows(&browser, "#locks > :nth-child(2) h2", first[1]).await;
+        browser.click(&format!("thead [value={order}]")).await;
+        shows(&browser, "tbody:nth-of-type(1) th", first[0]).await;
+        shows(&browser, "tbody:nth-of-type(2) th", first[1]).await;
     }
 
     browser.fill("#pattern", "order:*").await;
@@ -124,8 +117,8 @@ async fn a_lock_of_another_process_is_freed_by_force() {
     let Some(browser) = opened(DESK, &console.url).await else {
         return;
     };
-    let button = format!("{} button", card("nightly-report"));
-    shows(&browser, &button, "Force unlock").await;
+    let button = format!("{} .unlock", row("nightly-report"));
+    shows(&browser, &button, "Unlock").await;
     browser.click(&button).await;
     shows(
         &browser,
@@ -145,14 +138,10 @@ async fn a_lock_of_another_process_is_freed_by_force() {
     browser.click("#unlock-go").await;
     shows(&browser, "#unlock-error", "The token is wrong").await;
     assert!(victim.is_running() && exists(&server, "nightly-report").await);
-    let away = tempfile::tempdir().expect("a folder");
-    browser
-        .picture(&picture_folder(away.path()).join("console-unlock.png"))
-        .await;
 
     browser.fill("#token", &console.token).await;
     browser.click("#unlock-go").await;
-    is_gone(&browser, &card("nightly-report")).await;
+    is_gone(&browser, &row("nightly-report")).await;
     assert_eq!(
         browser.run("return document.querySelector('#dialog').open").await,
         false
@@ -182,7 +171,7 @@ async fn an_unreachable_server_is_not_shown_as_empty() {
     // The last known locks stay visible and are marked as stale.
     shows(&browser, "#error", "could not be reached").await;
     shows(&browser, "#count", "1 in total, 1 held, when they were last seen").await;
-    shows(&browser, &card("order:1"), JAVA_SHOWN).await;
+    shows(&browser, &row("order:1"), JAVA_SHOWN).await;
     // For a new pattern the state is unknown, which must not look like an empty list.
     browser.fill("#pattern", "order:*").await;
     browser.click("#filter button").await;
@@ -199,75 +188,50 @@ async fn an_unreachable_server_is_not_shown_as_empty() {
     .await;
 }
 
-/// Renders a realistic set of locks in light mode, in dark mode and on a phone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_is_readable_at_night_and_on_a_phone() {
+async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     let server = RedisServer::start();
-    write_redisson_objects(&server).await;
-    let mut crashed = holder(&server, &["--lease", "10m"], "backup").await;
+    let fill = "for n = 10000, 19999 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";
+    execute(&server, &["EVAL", fill, "0", JAVA]).await;
+    let queue = "for n = 1, 1000 do redis.call('RPUSH', 'redisson_lock_queue:{order:17777}', ARGV[1] .. n) end";
+    execute(&server, &["EVAL", queue, "0", JAVA]).await;
+    let mut crashed = holder(&server, &["--lease", "10m"], "report").await;
     crashed.kill().expect("it runs");
-    let url = format!("{}?client-name=orders", server.url());
-    let keeper = Keeper::connect(&url).await.expect("a server");
-    let writer = keeper.rwlock("catalogue").write().await.expect("it is free");
-    let leader = keeper
-        .election("scheduler")
-        .candidate("node-7.eu-west")
-        .campaign()
-        .await
-        .expect("it is free");
-    let order = keeper.mutex("stock:eu:1001").lock().await.expect("it is free");
-    let counter = keeper.fair_mutex("counter:3").lock().await.expect("it is free");
-    assert!(keeper.latch("migration:done").try_set_count(3).await.expect("set"));
-    let mut waiting = tokio::task::JoinSet::new();
-    for number in 1..=5 {
-        let keeper = Keeper::connect(&server.url()).await.expect("a server");
-        waiting.spawn(async move {
-            let mutex = keeper.fair_mutex("counter:3");
-            mutex.lock().await.map(drop)
-        });
-        wait_until("it waits", TIMEOUT, async || {
-            let line = server
-                .query::<usize>(redis::cmd("LLEN").arg("redisson_lock_queue:{counter:3}"))
-                .await;
-            if line == number { Ok(()) } else { Err(line) }
-        })
-        .await;
-    }
-    let barrier = keeper.barrier("rendering", 4);
-    waiting.spawn(async move { barrier.wait().await.map(drop) });
     let console = Console::start(&server, &[]).await;
-    let away = tempfile::tempdir().expect("a folder");
-    let Some(browser) = Browser::open(DESK).await else {
+    let Some(browser) = opened(DESK, &console.url).await else {
         return;
     };
-    for (window, name) in [
-        (DESK, "console.png"),
-        (NIGHT, "console-night.png"),
-        (PHONE, "console-phone.png"),
-    ] {
-        browser.emulate(window).await;
-        visit(&browser, &console.url).await;
-        shows(&browser, &card("counter:3"), "5 waiting, in this order").await;
-        shows(&browser, &card("rendering"), "1 at the barrier").await;
-        shows(&browser, &card("scheduler"), "node-7.eu-west").await;
-        shows(&browser, &card("catalogue"), "orders on ").await;
-        shows(&browser, &card("backup"), "not connected").await;
-        browser.assert_fits().await;
-        let paper = browser
-            .run("return getComputedStyle(document.body).backgroundColor")
-            .await;
-        let expected = if window.dark {
-            "rgb(19, 22, 26)"
-        } else {
-            "rgb(245, 242, 236)"
-        };
-        assert_eq!(paper, expected);
-        browser.picture(&picture_folder(away.path()).join(name)).await;
-        assert_eq!(browser.complaints().await, Vec::<String>::new());
-    }
-    waiting.abort_all();
-    drop((writer, order, counter));
-    leader.unlock().await.expect("the leader");
+    let starts_with = async |name, range| {
+        shows(&browser, "tbody th", name).await;
+        shows(&browser, "#range", range).await;
+    };
+    shows(&browser, "#count", "10,001 in total, 10,001 held, 1,000 waiting").await;
+    starts_with("order:17777", "1–50 of 10,001").await;
+    shows(&browser, "tbody .waiting", "1,000").await;
+    // What a browser receives and renders does not grow with the number of locks or waiters.
+    let bytes = console.request("GET", "/api/locks?order=waiters", &[], None).body.len();
+    assert!(bytes < 20_000, "{bytes} bytes");
+    assert_eq!(
+        browser.run("return document.querySelectorAll('tbody').length").await,
+        50
+    );
+
+    browser.click("thead [value=name]").await;
+    starts_with("order:10000", "1–50 of 10,001").await;
+    browser.click("#next").await;
+    starts_with("order:10050", "51–100 of 10,001").await;
+    let last = console.request("GET", "/api/locks?page=999", &[], None).json();
+    assert_eq!(
+        (&last["page"], &last["locks"][0]["name"]),
+        (&200.into(), &"report".into())
+    );
+    browser.click("#kinds [value='fair mutex']").await;
+    starts_with("order:17777", "1–1 of 1").await;
+    shows(&browser, "#disconnected", "1 not connected").await;
+    browser.click("#disconnected").await;
+    starts_with("report", "1–1 of 1").await;
+    browser.assert_fits().await;
+    assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -286,13 +250,13 @@ async fn it_is_reached_over_tls_with_a_password() {
     let Some(browser) = opened(DESK, &url).await else {
         return;
     };
-    shows(&browser, &card("order:1"), JAVA_SHOWN).await;
-    browser.click(&format!("{} button", card("order:1"))).await;
+    shows(&browser, &row("order:1"), JAVA_SHOWN).await;
+    browser.click(&format!("{} .unlock", row("order:1"))).await;
     browser.fill("#reason", "its machine is gone").await;
     browser.fill("#token", &console.token).await;
     browser.click("#confirmed").await;
     browser.click("#unlock-go").await;
-    is_gone(&browser, &card("order:1")).await;
+    is_gone(&browser, &row("order:1")).await;
     assert!(!exists(&server, "order:1").await);
     assert!(!console.errors().contains("canary"));
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -259,12 +258,4 @@ pub(crate) fn begin(
     stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
     stream.write_all(request.as_bytes()).expect("the console listens");
     stream
-}
-
-/// The folder for screenshots: the repository's if `LOCKKEEPER_SCREENSHOTS` is set, else `away`.
-pub(crate) fn picture_folder(away: &Path) -> &Path {
-    match std::env::var_os("LOCKKEEPER_SCREENSHOTS") {
-        Some(_) => Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/screenshots")),
-        None => away,
-    }
 }

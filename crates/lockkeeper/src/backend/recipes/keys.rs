@@ -37,7 +37,7 @@ impl ObjectKeys {
             channel: channel(spec, name),
             clock: [CLOCK_KEY, name.prefix()].concat(),
             // The locks `x` and `{x}` share their other helper keys, but must not share a record.
-            grant: name.prefixed("lockkeeper_token") + if name.stored().contains('{') { ":" } else { "" },
+            grant: name.prefixed("lockkeeper_token") + if name.has_tag() { ":" } else { "" },
             peer_token: name.prefixed("redisson_lock_token"),
             queue: name.prefixed("lockkeeper_queue"),
             fair_queue: name.prefixed("redisson_lock_queue"),
@@ -196,6 +196,30 @@ impl Target {
     /// The reader priority: while this key exists, readers that have waited long come first.
     pub(in crate::backend) fn readers_key(&self) -> String {
         self.name.prefixed("lockkeeper_reader")
+    }
+
+    /// All keys that any object may have under this name, or their starts. The clock key and channels are left out.
+    pub(in crate::backend) fn possible_keys(&self) -> Vec<String> {
+        let kept = [
+            self.key(),
+            self.token_key(),
+            self.peer_token_key(),
+            self.queue_key(),
+            self.yield_key(),
+            self.fair_queue_key(),
+        ];
+        let built = [
+            self.result_key(&Owner::from_text("")),
+            self.permits_key(),
+            self.kind_record_key(),
+            self.latch_record_key(),
+            self.barrier_parties_key(),
+            self.timeout_key(),
+            self.hold_key_prefix(),
+            self.writers_key(),
+            self.readers_key(),
+        ];
+        kept.map(str::to_owned).into_iter().chain(built).collect()
     }
 }
 

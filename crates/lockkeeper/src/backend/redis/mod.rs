@@ -23,7 +23,6 @@ pub(crate) mod listing;
 mod loading;
 mod naming;
 pub(crate) mod optimistic;
-#[cfg(test)]
 mod permissions;
 mod pool;
 mod process;

@@ -1,72 +1,47 @@
-//! The ACL permissions that each object and each kind of deployment needs.
+//! The ACL permissions that each object and each kind of deployment needs, and the rule that grants them for a prefix.
 //!
-//! One test compares these tables with the guide's security chapter. Another runs all steps of each object as a user
-//! with exactly these permissions.
+//! The commands come from the scripts, and the patterns from the keys. One test compares these tables with the guide's
+//! security chapter. Another runs all steps of each object as a user with exactly these permissions.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use super::RedisConfig;
+use super::connection::quarantine;
+use super::connection::sharding::PROBE_PREFIX;
 use super::inspect::INSPECT;
+use super::process::RECORD_PREFIX;
+use super::slot::clock_key_with;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
 use crate::base::kind::ObjectKind;
-use crate::engine::all_specs;
+use crate::engine::{Target, all_specs};
 
-/// Commands with a common purpose, needed regardless of the object.
-pub(crate) struct CommandGroup {
-    pub(crate) purpose: &'static str,
-    pub(crate) commands: &'static [&'static str],
-}
-
-/// Needed on every deployment.
-pub(crate) const BASE: [CommandGroup; 4] = [
-    CommandGroup {
-        purpose: "connecting and every step",
-        commands: &["evalsha", "time"],
-    },
-    CommandGroup {
-        purpose: "loading scripts, unless they are preloaded",
-        commands: &["script|load"],
-    },
-    CommandGroup {
-        purpose: "being woken by signals",
-        commands: &["ping", "subscribe", "unsubscribe"],
-    },
-    CommandGroup {
-        purpose: "naming connections in CLIENT LIST",
-        commands: &["client|setname"],
-    },
+/// The commands that every deployment needs, by their purpose.
+pub(crate) const BASE: [(&str, &[&str]); 4] = [
+    ("connecting and every step", &["evalsha", "time"]),
+    ("loading scripts, unless they are preloaded", &["script|load"]),
+    ("being woken by signals", &["ping", "subscribe", "unsubscribe"]),
+    ("naming connections in CLIENT LIST", &["client|setname"]),
 ];
 
-/// Needed on a cluster.
-pub(crate) const CLUSTER: [CommandGroup; 3] = [
-    CommandGroup {
-        purpose: "finding the masters of a cluster",
-        commands: &["cluster|slots"],
-    },
-    CommandGroup {
-        purpose: "detecting sharded pub/sub",
-        commands: &["pubsub|shardnumsub"],
-    },
-    CommandGroup {
-        purpose: "migrating slots",
-        commands: &["asking"],
-    },
+/// A condition on a server's configuration, and the commands that it adds.
+type DeploymentCommands = (fn(&RedisConfig) -> bool, &'static [&'static str]);
+
+pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 6] = [
+    (|node| node.database != 0, &["select"]),
+    (
+        |node| node.of_cluster,
+        &["cluster|slots", "asking", "pubsub|shardnumsub"],
+    ),
+    (RedisConfig::has_sentinels, &["role"]),
+    (RedisConfig::learns_uptime, &["info"]),
+    (|node| node.replicas > 0, &["wait"]),
+    (|node| node.quarantine.is_some(), &["info", "getex"]),
 ];
 
-/// Needed if replicas must confirm grants.
-pub(crate) const CONFIRMING: CommandGroup = CommandGroup {
-    purpose: "confirmation by replicas",
-    commands: &["wait"],
-};
-
-/// Needed with a quarantine.
-pub(crate) const QUARANTINE: CommandGroup = CommandGroup {
-    purpose: "detecting data loss",
-    commands: &["info", "getex"],
-};
-
-/// The prefix of the one further key that a quorum needs: the channel on which it cleans up a refused attempt.
-pub(crate) const QUORUM_KEY_PREFIX: &str = "lockkeeper_quiet:{";
+/// The commands that sharded pub/sub replaces by those with an `s` in front.
+const UNSHARDED: [&str; 3] = ["publish", "subscribe", "unsubscribe"];
 
 /// The table row that only operators need. `SCAN` reveals all key names, regardless of the user's key patterns.
 pub(crate) const LISTING: &str = "listing names";
@@ -74,7 +49,7 @@ pub(crate) const LISTING: &str = "listing names";
 /// The commands that one object needs in addition to [`BASE`].
 pub(crate) struct ObjectCommands {
     pub(crate) object: String,
-    pub(crate) commands: Vec<&'static str>,
+    pub(crate) commands: Vec<String>,
 }
 
 /// The commands of each object, derived from its scripts.
@@ -91,16 +66,69 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
             }),
         }
     }
-    for (object, more) in [("inspecting a name", None), (LISTING, Some("scan"))] {
+    for (object, more) in [("inspecting a name", None), (LISTING, Some("scan".to_owned()))] {
         all.push(ObjectCommands {
             object: object.to_owned(),
             commands: INSPECT.commands().into_iter().chain(more).collect(),
         });
     }
     for needs in &mut all {
-        needs.commands.retain(|command| !BASE[0].commands.contains(command));
+        needs.commands.retain(|command| !BASE[0].1.contains(&command.as_str()));
         needs.commands.sort_unstable();
         needs.commands.dedup();
     }
     all
 });
+
+/// The ACL rules of a user who may use every object under the prefix of these servers. `None` without a prefix.
+///
+/// `is_sharded` says whether the servers are a cluster with sharded pub/sub.
+pub(super) fn confining_rule(nodes: &[&RedisConfig], is_sharded: bool) -> Option<String> {
+    let node = nodes.first().filter(|node| !node.prefix.as_str().is_empty())?;
+    let (mut keys, mut channels) = (BTreeSet::new(), BTreeSet::new());
+    // No prefix has a control character, so this one shows where the name starts. A hash tag changes the helper keys.
+    for name in ["\0", "\0{tag}"] {
+        let name = node.prefix.name(name).ok()?;
+        for spec in all_specs() {
+            let target = Target::new(spec, name.clone());
+            keys.extend(target.possible_keys());
+            channels.extend([target.channel(), target.queue_key()].map(str::to_owned));
+            if node.quorum_quarantine.is_some() {
+                channels.insert(target.without_signal().channel().to_owned());
+            }
+        }
+    }
+    let pattern = |key: &String| key.split('\0').next().unwrap_or_default().to_owned() + "*";
+    let channels: BTreeSet<_> = channels.iter().map(pattern).collect();
+    // Scripts get channel names as keys.
+    let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
+    keys.extend(
+        [
+            &clock_key_with("????", node.prefix.as_str()),
+            PROBE_PREFIX,
+            RECORD_PREFIX,
+        ]
+        .map(|key| format!("{key}*")),
+    );
+    keys.extend(node.quarantine.map(|_| quarantine::RECORD.to_owned()));
+
+    let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
+    let mut commands: Vec<_> = of_objects
+        .flat_map(|needs| &needs.commands)
+        .map(String::as_str)
+        .collect();
+    commands.extend(BASE.iter().flat_map(|(_, commands)| *commands));
+    for (applies, more) in BY_DEPLOYMENT {
+        if nodes.iter().any(|node| applies(node)) {
+            commands.extend(more);
+        }
+    }
+    let spelled = |command| match command {
+        _ if is_sharded && UNSHARDED.contains(&command) => format!("s{command}"),
+        _ => command.to_owned(),
+    };
+    let commands = commands.into_iter().map(spelled).collect();
+    let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]
+        .map(|(sign, words)| Vec::from_iter(words.iter().map(|word| format!("{sign}{word}"))).join(" "));
+    Some(format!("resetkeys {keys} resetchannels {channels} -@all {commands}"))
+}

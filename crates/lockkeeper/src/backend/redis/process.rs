@@ -18,8 +18,11 @@ const NAMED: &str = "named";
 /// How much of a record is read. The key may hold any data of any size.
 const MAX_RECORD_BYTES: usize = 512;
 
+/// The start of a record's key. The process id follows.
+pub(super) const RECORD_PREFIX: &str = "lockkeeper_process:";
+
 pub(super) fn record_key(id: ProcessId) -> String {
-    format!("lockkeeper_process:{id}")
+    format!("{RECORD_PREFIX}{id}")
 }
 
 pub(super) async fn perform(

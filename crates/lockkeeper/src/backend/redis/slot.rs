@@ -4,20 +4,25 @@ use std::sync::LazyLock;
 
 use crc::{CRC_16_XMODEM, Crc};
 
+use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::engine::{ForceRelease, Inspect, Step, Target};
 
 const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 pub(super) const SLOTS: u16 = 16_384;
 
-/// The slot of a key. Redis hashes the tag between the first `{` and the next `}`, or the whole key without a tag.
+/// The slot of a key.
 pub(super) fn slot_of(key: &str) -> u16 {
-    let tag = key
-        .split_once('{')
+    CHECKSUM.checksum(tag_of(key).as_bytes()) % SLOTS
+}
+
+/// What Redis hashes: the tag between the first `{` and the next `}`, or the whole key without a tag.
+fn tag_of(key: &str) -> &str {
+    key.split_once('{')
         .and_then(|(_, rest)| rest.split_once('}'))
         .map(|(tag, _)| tag)
-        .filter(|tag| !tag.is_empty());
-    CHECKSUM.checksum(tag.unwrap_or(key).as_bytes()) % SLOTS
+        .filter(|tag| !tag.is_empty())
+        .unwrap_or(key)
 }
 
 /// For each slot, the first word of four lower-case letters that hashes to it, in alphabetical order.
@@ -36,8 +41,12 @@ static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
 
 /// The clock key of a prefix in the slot of `key`.
 pub(super) fn clock_key_beside(key: &str, prefix: &str) -> String {
-    let tag = String::from_utf8_lossy(&SLOT_TAGS[usize::from(slot_of(key))]);
-    format!("lockkeeper_clock:{{{tag}}}:{prefix}")
+    clock_key_with(&String::from_utf8_lossy(&SLOT_TAGS[usize::from(slot_of(key))]), prefix)
+}
+
+/// The clock key of a prefix with this hash tag.
+pub(super) fn clock_key_with(tag: &str, prefix: &str) -> String {
+    CLOCK_KEY.replace(tag_of(CLOCK_KEY), tag) + prefix
 }
 
 /// The slot of a step, or `None` if its names are in different slots.
@@ -65,7 +74,6 @@ fn common_slot(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::recipes::keys::CLOCK_KEY;
 
     #[test]
     fn each_slot_has_its_own_clock_key() {

@@ -362,7 +362,7 @@ async fn a_turn_takes_few_commands_however_many_wait() {
     let counts = async || {
         let mut stats = server.command_stats().await;
         let requests = stats["evalsha"].calls;
-        stats.retain(|name, _| in_scripts.contains(&name.as_str()));
+        stats.retain(|name, _| in_scripts.contains(name));
         (requests, stats.values().map(|one| one.calls).sum::<u64>())
     };
     // A slow request is hedged, and its repeat has commands of its own.

@@ -115,6 +115,41 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage
     assert_eq!(found["plain"].layout, Some(Layout::Plain));
 }
 
+async fn waiters_are_named_by_their_process(stage: Stage) {
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    assert!(keeper.semaphore("permits").try_set_permits(2).await.unwrap());
+    assert!(keeper.latch("latch").try_set_count(1).await.unwrap());
+    let _guards = (
+        keeper.fair_mutex("fair").lock().await.unwrap(),
+        keeper.rwlock("write").read().await.unwrap(),
+        keeper.semaphore("permits").acquire().await.unwrap(),
+    );
+    let mut waiting = tokio::task::JoinSet::new();
+    let (fair, rwlock) = (other.fair_mutex("fair"), other.rwlock("write"));
+    let (semaphore, latch, barrier) = (
+        other.semaphore("permits"),
+        other.latch("latch"),
+        other.barrier("barrier", 2),
+    );
+    waiting.spawn(async move { drop(fair.lock().await) });
+    waiting.spawn(async move { drop(rwlock.write().await) });
+    waiting.spawn(async move { drop(semaphore.acquire_many(2).await) });
+    waiting.spawn(async move { drop(latch.wait().await) });
+    waiting.spawn(async move { drop(barrier.wait().await) });
+    let mut names = vec!["fair", "write", "barrier"];
+    if stage.has_sessions() {
+        names.extend(["permits", "latch"]);
+    }
+    for name in names {
+        until(name, async || {
+            let waiters = keeper.inspect(name).await.unwrap().waiting;
+            let process = waiters.first().and_then(|waiter| waiter.process.as_ref());
+            process.is_some_and(|process| process.pid == std::process::id())
+        })
+        .await;
+    }
+}
+
 async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {
@@ -142,6 +177,7 @@ super::on_both_engines!(
     every_kind_is_found_by_its_layout,
     #[needs(PlainLayout, FencedMutex, CountingSemaphore)]
     plain_and_fenced_mutexes_and_counting_semaphores_are_found,
+    waiters_are_named_by_their_process,
     a_pattern_that_is_none_is_refused,
     all_of_many_names_are_found,
 );

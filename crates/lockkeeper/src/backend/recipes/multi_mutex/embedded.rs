@@ -3,9 +3,18 @@
 use super::MultiMutexSteps;
 use crate::backend::recipes::mutex;
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
-use crate::backend::recipes::store::{Store, token};
+use crate::backend::recipes::store::Store;
+use crate::backend::recipes::store::token::{self, FreeBlock};
+use crate::backend::recipes::stored::GrantRecord;
 use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
+
+/// The block of tokens for one member.
+enum MemberBlock {
+    /// An earlier request of this owner has taken it.
+    Known(GrantRecord),
+    New(FreeBlock),
+}
 
 impl Steps for MultiMutexSteps {
     /// Acquires all members or none.
@@ -28,12 +37,15 @@ impl Steps for MultiMutexSteps {
         for (member, holder) in members.iter().zip(holders) {
             let known = token::known_grant(store, member, &step.owner).filter(|_| holder == HeldBy::Caller);
             blocks.push(match known {
-                Some(record) => Ok(record),
-                None => Err(token::next_block(store, member, 1)?),
+                Some(record) => MemberBlock::Known(record),
+                None => MemberBlock::New(token::next_block(store, member, 1)?),
             });
         }
-        let grant = |(member, block): (_, Result<_, _>)| {
-            let record = block.unwrap_or_else(|block| token::take_block(store, member, block));
+        let grant = |(member, block): (_, MemberBlock)| {
+            let record = match block {
+                MemberBlock::Known(record) => record,
+                MemberBlock::New(block) => token::take_block(store, member, block),
+            };
             mutex::write_hold(store, member, &step.owner, step.lease, record);
             record.first
         };

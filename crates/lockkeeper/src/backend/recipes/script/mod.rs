@@ -127,17 +127,15 @@ impl Script {
     }
 
     /// The commands that the script runs, spelled as in an ACL rule.
-    #[cfg(test)]
-    pub(crate) fn commands(&self) -> Vec<&'static str> {
+    pub(crate) fn commands(&self) -> Vec<String> {
         let calls = self.variant(false).0.split("call('").skip(1);
         let command = |call: &str| {
             let mut words = call.split('\'');
             let command = words.next().unwrap_or_default().to_lowercase();
-            let command = match &*command {
+            match &*command {
                 "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
                 _ => command,
-            };
-            &*command.leak()
+            }
         };
         calls.map(command).collect()
     }

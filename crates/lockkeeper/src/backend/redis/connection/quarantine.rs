@@ -20,7 +20,7 @@ use crate::engine::{Cause, StepError};
 pub(crate) static QUARANTINE_SCRIPT: Script = Script::new("quarantine", &[], include_str!("quarantine.lua"));
 
 /// The key of the record. There is one for the whole database.
-const RECORD: &str = "lockkeeper_quarantine";
+pub(in crate::backend::redis) const RECORD: &str = "lockkeeper_quarantine";
 
 /// Far longer than any lease. If the record expires because nothing was granted, the cost is one more quarantine.
 const RECORD_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);

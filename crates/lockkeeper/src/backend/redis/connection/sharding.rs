@@ -7,8 +7,8 @@
 //! So the client writes a key with a random name, and looks for it with scripts that other keys route. Only if all of
 //! them find it does one server have all keys. Each connection does this before it first combines names.
 //!
-//! The clock key does not depend on that probe, because all keepers must agree on it. Each script names the one clock
-//! key of the server, until the server itself refuses a script for its slots.
+//! All keepers must agree on the clock key, so only a refusal by the server changes it. Each script names the one clock
+//! key of the server, until the server refuses a script for its slots. That script may be the probe.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +26,9 @@ use crate::engine::{Cause, StepError, Target};
 use crate::error::Refusal;
 
 pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.lua"));
+
+/// The start of the keys of a probe.
+pub(in crate::backend::redis) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
 /// How many keys route the search. They all miss a server with a tenth of the keys in one deployment of 850.
 const ROUTES: usize = 64;
@@ -167,7 +170,7 @@ pub(in crate::backend::redis) fn is_cross_slot(error: &StepError) -> bool {
 }
 
 fn probe_key(number: u64) -> String {
-    format!("lockkeeper_probe:{{{number:016x}}}")
+    format!("{PROBE_PREFIX}{{{number:016x}}}")
 }
 
 pub(in crate::backend::redis) fn probe_call(route: &str, key: &str, action: &str) -> ScriptCall {

@@ -22,7 +22,8 @@ use futures_util::future::{BoxFuture, join_all};
 use self::facts::ServerFacts;
 pub(super) use self::replication::stops_when_isolated;
 use super::config::{Deployment, RedisConfig};
-use crate::engine::diagnosis::{Diagnosis, Findings};
+use super::permissions::confining_rule;
+use crate::engine::diagnosis::{Diagnosis, Findings, parse_version};
 use crate::error::{Error, Refusal};
 
 /// The checks of one server. Findings of equal severity are reported in this order.
@@ -46,7 +47,10 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
 /// cluster masters that the URL does not name. An unreachable master is then a finding, not an error.
 pub(crate) async fn diagnose(deployment: Deployment) -> Result<Vec<Diagnosis>, Error> {
     match deployment {
-        Deployment::One(config) => Ok(vec![diagnose_server(*config).await?.0]),
+        Deployment::One(config) => {
+            let (diagnosis, facts) = diagnose_server(*config).await?;
+            Ok(vec![with_acl_rule(diagnosis, facts.as_slice())])
+        }
         Deployment::Cluster(seeds) => cluster::diagnose(&seeds).await,
         Deployment::Quorum(config) => Ok(quorum::diagnose(&config.nodes).await),
     }
@@ -92,6 +96,18 @@ async fn diagnose_masters(
         diagnoses.push(diagnosis);
         reached.extend(facts);
     }
-    diagnoses.insert(0, of_whole(&servers.join(", "), &reached));
+    diagnoses.insert(0, with_acl_rule(of_whole(&servers.join(", "), &reached), &reached));
     diagnoses
+}
+
+/// Adds the rule that confines a user to the URL's prefix on these servers.
+fn with_acl_rule(whole: Diagnosis, servers: &[ServerFacts]) -> Diagnosis {
+    let nodes: Vec<_> = servers.iter().map(|facts| &facts.config).collect();
+    let is_sharded = |facts: &ServerFacts| {
+        facts.config.of_cluster && parse_version(facts.program_and_version().1) >= Some((7, 0, 0))
+    };
+    Diagnosis {
+        acl_rule: confining_rule(&nodes, servers.iter().all(is_sharded)),
+        ..whole
+    }
 }

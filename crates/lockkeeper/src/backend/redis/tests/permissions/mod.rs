@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::backend::recipes::samples;
-use crate::backend::redis::permissions::{BASE, CLUSTER, CONFIRMING, OBJECT_NEEDS, QUARANTINE, QUORUM_KEY_PREFIX};
+use crate::backend::redis::permissions::{BASE, BY_DEPLOYMENT, OBJECT_NEEDS, confining_rule};
 use crate::engine::{MULTI_MUTEX, MUTEX, PLAIN_MUTEX};
 
 #[tokio::test]
@@ -22,8 +22,8 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
         for command in &needs.commands {
             trial.set_user(&[&format!("-{command}")]).await;
             let refused = trial.everything().await;
-            if !refused.contains(&("command".to_owned(), (*command).to_owned())) {
-                idle.push((&*needs.object, *command));
+            if !refused.contains(&("command".to_owned(), command.clone())) {
+                idle.push((&*needs.object, &**command));
             }
             trial.set_user(&[&format!("+{command}")]).await;
         }
@@ -76,13 +76,9 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
 fn the_guide_has_the_same_tables() {
     // Markdown needs a `|` inside a table cell escaped.
     let guide = include_str!("../../../../guide/security.md").replace("\\|", "|");
-    let commands = |commands: &[&str]| format!("`+{}`", commands.join(" +"));
-    for command in CLUSTER
-        .iter()
-        .chain([&CONFIRMING, &QUARANTINE])
-        .flat_map(|base| base.commands)
-    {
-        assert!(guide.contains(&format!("+{command}")), "{command}");
+    for (_, commands) in BY_DEPLOYMENT {
+        let commands = format!("`+{}", commands.join(" +"));
+        assert!(guide.contains(&commands), "{commands}");
     }
     let patterns = |sign: char, starts: BTreeSet<String>| {
         let patterns: Vec<_> = starts.iter().map(|start| format!("{sign}{start}{PREFIX}*")).collect();
@@ -93,14 +89,14 @@ fn the_guide_has_the_same_tables() {
     };
     let of_base = BASE
         .iter()
-        .map(|base| format!("| {} | {} |\n", base.purpose, commands(base.commands)));
+        .map(|(purpose, commands)| format!("| {purpose} | `+{}` |\n", commands.join(" +")));
     let of_objects = OBJECT_NEEDS.iter().map(|needs| {
         let (keys, channels) = (keys(&needs.object), channels(&needs.object));
         let (keys, channels) = (patterns('~', keys), patterns('&', channels));
         format!(
-            "| {} | {} | {keys} | {channels} |\n",
+            "| {} | `+{}` | {keys} | {channels} |\n",
             needs.object,
-            commands(&needs.commands)
+            needs.commands.join(" +")
         )
     });
     let missing: Vec<_> = of_base.chain(of_objects).filter(|row| !guide.contains(row)).collect();
@@ -113,11 +109,25 @@ fn the_guide_has_the_same_tables() {
 
 #[test]
 fn the_guide_has_the_key_of_a_quorums_clean_up() {
+    const QUORUM_KEY_PREFIX: &str = "lockkeeper_quiet:{";
     for spec in [&MUTEX, &PLAIN_MUTEX, &MULTI_MUTEX] {
         assert_eq!(Vec::from_iter(clean_up_keys(spec)), [QUORUM_KEY_PREFIX], "{spec}");
     }
     let row = format!("| a quorum | `~{QUORUM_KEY_PREFIX}{PREFIX}*`");
     assert!(include_str!("../../../../guide/security.md").contains(&row), "{row}");
+}
+
+#[test]
+fn the_confining_rule_has_the_patterns_of_every_row() {
+    let config = RedisConfig::from_url(&format!("redis://host?prefix={PREFIX}")).unwrap();
+    let rule = confining_rule(&[&config], false).unwrap();
+    for needs in &*OBJECT_NEEDS {
+        for (sign, starts) in [('~', keys(&needs.object)), ('&', channels(&needs.object))] {
+            for pattern in starts.iter().map(|start| format!(" {sign}{start}{PREFIX}* ")) {
+                assert!(rule.contains(&pattern), "`Target::possible_keys` lacks {pattern}");
+            }
+        }
+    }
 }
 
 /// The guide's complete example user can use a mutex.
@@ -160,7 +170,7 @@ async fn each_base_permission_is_needed() {
     let needs = &OBJECT_NEEDS[0];
     let trial = Trial::of(needs).await;
     let url = format!("redis://u:hunter2@{}", trial.stage.server.address());
-    for command in BASE.iter().flat_map(|base| base.commands) {
+    for command in BASE.iter().flat_map(|(_, commands)| *commands) {
         trial.set_user(&[&format!("-{command}")]).await;
         trial.admin(&["SCRIPT", "FLUSH"]).await;
         trial.admin(&["ACL", "LOG", "RESET"]).await;

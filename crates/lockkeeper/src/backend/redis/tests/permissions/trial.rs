@@ -438,9 +438,9 @@ impl Trial {
 
 /// The guide's ACL rules, optionally without one key pattern or channel pattern.
 pub(super) fn rules_without(needs: &ObjectCommands, key: Option<&str>, channel: Option<&str>) -> String {
-    let base = BASE.iter().flat_map(|base| base.commands);
+    let base = BASE.iter().flat_map(|(_, commands)| *commands).copied();
     let commands: Vec<_> = base
-        .chain(&needs.commands)
+        .chain(needs.commands.iter().map(String::as_str))
         .map(|command| format!("+{command}"))
         .collect();
     let patterns = |sign: char, starts: BTreeSet<String>, without: Option<&str>| {

@@ -1,0 +1,134 @@
+//! Filters, sorts and pages the locks, so that a browser gets only the rows that it shows.
+
+use super::pollers::PollResult;
+use crate::output::with_abbreviated_owners;
+use crate::report::{LockReport, LockState};
+use lockkeeper::ObjectKind;
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+const ROWS_PER_PAGE: usize = 50;
+/// How many waiters of one lock are sent. The others are only counted.
+const MAX_WAITERS: usize = 20;
+
+/// Which locks a page shows. An empty filter matches all.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TableQuery {
+    /// A glob pattern for the names. The poller applies it.
+    pub(super) pattern: String,
+    kind: String,
+    /// A part of a holder's description, such as its host.
+    holder: String,
+    order: Order,
+    /// Counted from 0. A page beyond the last stands for the last.
+    page: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Order {
+    #[default]
+    Name,
+    /// The oldest hold first.
+    Age,
+    /// The most waiters first.
+    Waiters,
+}
+
+/// One page of the table, with totals.
+#[derive(Default, Serialize)]
+pub(super) struct TablePage {
+    /// The last known locks. `None` means that no poll has succeeded yet, not that there are no locks.
+    locks: Option<Vec<LockRow>>,
+    /// The number of this page, and of the rows before it.
+    page: usize,
+    skipped: usize,
+    /// The number of locks that pass the filters, on all pages.
+    matching: usize,
+    totals: PatternTotals,
+    /// Whether more locks match the pattern than the limit allows.
+    more: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// Counts over all locks that match the pattern, regardless of the other filters.
+#[derive(Default, Serialize)]
+struct PatternTotals {
+    kinds: BTreeMap<String, usize>,
+    held: usize,
+    waiters: usize,
+    /// Locks with a holder that is not connected.
+    disconnected: usize,
+}
+
+#[derive(Serialize)]
+struct LockRow {
+    #[serde(flatten)]
+    lock: LockReport,
+    /// Whether the page offers a force unlock.
+    can_unlock: bool,
+    waiter_count: usize,
+    /// Whether the waiters are listed in queue order.
+    waiters_ordered: bool,
+}
+
+impl TablePage {
+    pub(super) fn new(latest: &PollResult, query: &TableQuery, read_only: bool) -> Self {
+        let error = latest.error.clone();
+        let Some(snapshot) = &latest.snapshot else {
+            return Self {
+                error,
+                ..Self::default()
+            };
+        };
+        let (mut totals, mut matching) = (PatternTotals::default(), Vec::new());
+        for lock in snapshot.locks.values() {
+            let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
+            let has_holder = || lock.holders.iter().any(|one| one.description.contains(&query.holder));
+            if (query.kind.is_empty() || query.kind == kind) && (query.holder.is_empty() || has_holder()) {
+                matching.push(lock);
+            }
+            *totals.kinds.entry(kind).or_default() += 1;
+            totals.held += usize::from(lock.state == LockState::Held);
+            totals.waiters += lock.waiters.len();
+            totals.disconnected += usize::from(lock.holders.iter().any(|one| one.connected == Some(false)));
+        }
+        // The sort is stable, so locks of equal rank stay in the order of their names.
+        match query.order {
+            Order::Name => {}
+            Order::Age => matching.sort_by_key(|lock| Reverse(lock.holders.iter().filter_map(|one| one.held_ms).max())),
+            Order::Waiters => matching.sort_by_key(|lock| Reverse(lock.waiters.len())),
+        }
+        let page = query.page.min(matching.len().saturating_sub(1) / ROWS_PER_PAGE);
+        let skipped = page * ROWS_PER_PAGE;
+        let rows = matching.iter().skip(skipped).take(ROWS_PER_PAGE);
+        Self {
+            locks: Some(rows.map(|lock| LockRow::new(lock, read_only)).collect()),
+            page,
+            skipped,
+            matching: matching.len(),
+            totals,
+            more: snapshot.more,
+            error,
+        }
+    }
+}
+
+impl LockRow {
+    fn new(whole: &LockReport, read_only: bool) -> Self {
+        let mut lock = whole.clone();
+        lock.waiters.truncate(MAX_WAITERS);
+        Self {
+            can_unlock: !read_only
+                && lock.kind.is_some_and(ObjectKind::has_holders)
+                && (!lock.holders.is_empty() || lock.cooldown_ms.is_some()),
+            waiter_count: whole.waiters.len(),
+            waiters_ordered: matches!(lock.kind, Some(ObjectKind::Mutex | ObjectKind::FairMutex))
+                || lock.holders.iter().any(|holder| holder.session.is_some()),
+            lock: with_abbreviated_owners(lock),
+        }
+    }
+}

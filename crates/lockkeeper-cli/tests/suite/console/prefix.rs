@@ -1,0 +1,168 @@
+//! The URL's `prefix`: the ACL rule that `doctor` prints for it, and the names in all output.
+
+use super::listing::listed;
+use super::stage::{Console, JAVA, TIMEOUT, execute, exists, run, text};
+use super::unlock::{records, send, unlock_request};
+use super::watching::{next, watching};
+use lockkeeper::{Error, Keeper, Refusal};
+use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, wait_until, with_parameters};
+use redis::cmd;
+use serde_json::Value;
+use std::collections::HashMap;
+
+/// The commands with which `doctor` reads settings and lists names. The last one is optional, and new in Redis 7.2.
+const NOT_FOR_SERVICES: [&str; 7] = [
+    "acl",
+    "cluster|info",
+    "config",
+    "info",
+    "role",
+    "scan",
+    "client|setinfo",
+];
+
+/// Creates the user `app` on each server, by the command that `doctor` prints for `url`. Returns that user's URL.
+async fn confine(url: &str, servers: &[&RedisServer]) -> String {
+    let printed = text(&run(url, &["doctor"]).stdout);
+    let command = printed.lines().find(|line| line.starts_with("ACL SETUSER "));
+    let command = command.unwrap_or_else(|| panic!("no rule in {printed}"));
+    let command = command.replace(" USER ", " app ").replace(">PASSWORD", ">hunter2");
+    for server in servers {
+        execute(server, &command.split(' ').collect::<Vec<_>>()).await;
+    }
+    url.replace("://", "://app:hunter2@")
+}
+
+/// Checks that the confined user can use every object, with and without a hash tag, but no other prefix.
+async fn the_printed_rule_works(bare_url: &str, prefix: &str, servers: &[&RedisServer]) {
+    let url = confine(&with_parameters(bare_url, &format!("prefix={prefix}")), servers).await;
+    for name in ["order", "{order}"] {
+        let output = run(&url, &["doctor", "--json", "--name", name]);
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+        let trials = report["servers"][0]["trials"].as_array().expect("trials");
+        assert!(trials.len() >= 17, "{report}");
+        for trial in trials {
+            let allowed: &[_] = match trial["what"].as_str() {
+                Some("listing") => &["forbidden"],
+                // Redisson's layout puts the channel of such a latch into another slot.
+                Some("latch") if url.contains("cluster") && name.contains('{') => continue,
+                _ => &["works", "slow", "unsupported"],
+            };
+            assert!(allowed.iter().any(|verdict| trial["verdict"] == *verdict), "{trial}");
+        }
+    }
+    // The trials write neither a process record nor that of a quarantine.
+    Keeper::connect(&url).await.expect("a server").close().await;
+    // Some refusals only slow a call down, so the verdicts do not show them.
+    for server in servers {
+        for entry in server
+            .query::<Vec<HashMap<String, redis::Value>>>(cmd("ACL").arg("LOG").arg(128))
+            .await
+        {
+            let object: String = redis::from_redis_value_ref(&entry["object"]).expect("text");
+            let is_expected = |command: &&str| object.to_lowercase().starts_with(command);
+            // Redis 6.2 logs no subcommands.
+            let is_expected = NOT_FOR_SERVICES.iter().any(is_expected) || ["client", "cluster"].contains(&&*object);
+            assert!(is_expected, "{entry:?}");
+        }
+    }
+
+    let outsider = Keeper::connect(&bare_url.replace("://", "://app:hunter2@")).await;
+    let outsider = outsider.expect("a server");
+    for name in ["blog:job", "{blog}:job", &format!("blog:{prefix}job")] {
+        let locked = outsider.mutex(name).try_lock().await.map(drop);
+        for result in [
+            locked,
+            outsider.inspect(name).await.map(drop),
+            outsider.force_unlock(name).await.map(drop),
+        ] {
+            let error = result.expect_err(name);
+            let is_refused = matches!(
+                error,
+                Error::Refused {
+                    refusal: Refusal::Permission,
+                    ..
+                }
+            );
+            assert!(is_refused || error.to_string().contains("NOPERM"), "{error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_printed_rule_works_on_one_server() {
+    let server = RedisServer::start();
+    let url = with_parameters(&server.url_for_db(1), "quarantine=1m");
+    the_printed_rule_works(&url, "{shop}:", &[&server]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_printed_rule_works_on_a_cluster() {
+    let cluster = RedisCluster::start(2, false).await;
+    the_printed_rule_works(&cluster.url(), "shop:", &Vec::from_iter(cluster.nodes())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_printed_rule_works_behind_sentinels() {
+    let group = ReplicatedGroup::start().await;
+    let url = with_parameters(&group.url(), "replicas=1");
+    the_printed_rule_works(&url, "shop:", &Vec::from_iter(group.nodes())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_printed_rule_works_on_a_quorum() {
+    let servers = [(); 3].map(|()| RedisServer::start());
+    let hosts = servers.each_ref().map(|server| server.address().to_string());
+    let url = format!("quorum://{}?durable=true", hosts.join(","));
+    the_printed_rule_works(&url, "shop:", &servers.each_ref()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_confined_operator_sees_names_without_the_prefix() {
+    let server = RedisServer::start();
+    let url = confine(&with_parameters(&server.url(), "prefix=shop:"), &[&server]).await;
+    execute(&server, &["ACL", "SETUSER", "app", "+scan", "+client|list"]).await;
+    execute(&server, &["HSET", "blog:job", JAVA, "1"]).await;
+    execute(&server, &["RPUSH", "redisson_lock_queue:{blog:job}", JAVA]).await;
+    let keeper = Keeper::connect(&url).await.expect("a server");
+    let _guards = keeper
+        .multi_mutex(["job", "order:1"])
+        .lock()
+        .await
+        .expect("they are free");
+    assert!(keeper.latch("ready").try_set_count(1).await.expect("a server"));
+
+    assert_eq!(
+        Vec::from_iter(listed(&url, &[]).into_keys()),
+        ["job", "order:1", "ready"]
+    );
+    assert_eq!(next(&mut watching(&url, &["--json", "j*"])).await.1["name"], "job");
+    for (line, expected) in [
+        ("ls j*", " job "),
+        ("show job", ", connected"),
+        ("run --wait 0 job -- true", "\"job\""),
+        ("run --wait 1s job order:1 -- true", "job"),
+        ("run ready -- true", "\"ready\""),
+        ("run free -- printenv LOCKKEEPER_NAME", "free"),
+        ("unlock --force ready", "\"ready\""),
+        ("unlock --force job", "job freed"),
+    ] {
+        let output = run(&url, &line.split(' ').collect::<Vec<_>>());
+        let printed = text(&[output.stdout, output.stderr].concat());
+        assert!(
+            printed.contains(expected) && !printed.contains("shop"),
+            "{line}: {printed}"
+        );
+    }
+
+    let console = Console::at(&url, &["--metrics-pattern", "order:*"], &[]).await;
+    wait_until("the gauge", TIMEOUT, async || {
+        let metrics = console.request("GET", "/metrics", &[], None).body;
+        metrics.contains("held_locks{pattern=\"order:*\"} 1\n")
+    })
+    .await;
+    let request = unlock_request(&console, "order:1").await;
+    assert_eq!(send(&console, &console.open(), &request, |_| {}).json()["freed"], true);
+    assert_eq!(records(&console)[0]["name"], "order:1");
+    assert!(!exists(&server, "shop:order:1").await && exists(&server, "blog:job").await);
+}

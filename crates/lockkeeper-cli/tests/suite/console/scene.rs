@@ -1,0 +1,192 @@
+//! The locks of a small shop, in light mode, in dark mode and on a phone. To update the README's screenshots, run
+//! `LOCKKEEPER_SCREENSHOTS=1 ./test -p lockkeeper-cli --test suite console::scene`.
+//!
+//! The scene needs several hosts and old holds, so it is written in the stored formats.
+
+use super::page::{DESK, row, shows, visit};
+use super::stage::{Console, execute};
+use lockkeeper::Keeper;
+use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::browser::{Browser, Window};
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+const NIGHT: Window = Window { dark: true, ..DESK };
+const PHONE: Window = Window {
+    width: 390,
+    height: 844,
+    dark: false,
+};
+
+/// A process of the shop. It is connected for as long as this value exists.
+struct Service {
+    id: String,
+    owner: String,
+    connection: TcpStream,
+}
+
+impl Service {
+    /// `name` is `program@host:pid`.
+    async fn start(server: &RedisServer, name: &str) -> Self {
+        let id = format!("{:012x}", server.calls("set").await);
+        let name = format!("{name}:lockkeeper-{id}");
+        execute(
+            server,
+            &["SET", &format!("lockkeeper_process:{id}"), &format!("{name} named")],
+        )
+        .await;
+        let mut service = Self {
+            owner: format!("8f0c5b1e-21a4-4be0-9cf1-{id}:8673445659311243724"),
+            id,
+            connection: TcpStream::connect(server.address()).await.expect("a server"),
+        };
+        service.send(&format!("CLIENT SETNAME {name}")).await;
+        service
+    }
+
+    async fn send(&mut self, command: &str) {
+        let line = format!("{command}\r\n");
+        self.connection.write_all(line.as_bytes()).await.expect("a server");
+        assert_ne!(self.connection.read(&mut [0; 512]).await.expect("a reply"), 0);
+    }
+
+    /// Holds a mutex since `age` seconds ago, for another `left` seconds.
+    async fn holds(&self, server: &RedisServer, name: &str, age: u64, left: u64) {
+        let since = now_ms() * 1_000 - age * 1_000_000 + 4_211;
+        let (field, grant) = (format!("{}:token", self.owner), format!("{since} 1 {since}"));
+        execute(server, &["HSET", name, &self.owner, "1", &field, &grant]).await;
+        execute(server, &["EXPIRE", name, &left.to_string()]).await;
+    }
+
+    async fn waits_for(&mut self, server: &RedisServer, name: &str) {
+        let (queue, entry) = (
+            format!("lockkeeper_queue:{{{name}}}"),
+            format!("10000 1 {}", self.owner),
+        );
+        execute(
+            server,
+            &["ZADD", &queue, &server.calls("zadd").await.to_string(), &entry],
+        )
+        .await;
+        self.send(&format!("SUBSCRIBE {queue}:{}", &self.owner[..36])).await;
+    }
+}
+
+fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock");
+    now.as_millis().try_into().expect("a time")
+}
+
+/// Writes the scene, and returns the services that are still running.
+async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
+    let start = async |name| Service::start(server, name).await;
+    let mut web = Vec::new();
+    for name in [
+        "checkout@web-1:4211",
+        "checkout@web-2:3876",
+        "checkout@web-3:5120",
+        "checkout@web-4:2954",
+    ] {
+        web.push(start(name).await);
+    }
+    let workers = [start("billing@worker-1:912").await, start("billing@worker-2:877").await];
+    let deploys = [start("deploy@ci-2:20417").await, start("deploy@ci-5:18330").await];
+    let (crashed, mut backup) = (start("backup@db-1:30781").await, start("backup@db-2:28114").await);
+    let importer = start("import@worker-3:1504").await;
+
+    crashed.holds(server, "backup:nightly", 3 * 3_600, 40 * 60).await;
+    backup.waits_for(server, "backup:nightly").await;
+    deploys[0].holds(server, "deploy:production", 7 * 60, 300).await;
+    execute(
+        server,
+        &["RPUSH", "redisson_lock_queue:{deploy:production}", &deploys[1].owner],
+    )
+    .await;
+    web[1].holds(server, "stock:sku-4471", 1, 120).await;
+    for waiter in [3, 0, 2] {
+        web[waiter].waits_for(server, "stock:sku-4471").await;
+    }
+    for (service, name, age) in [
+        (&web[0], "order:58213", 3),
+        (&web[2], "order:58214", 1),
+        (&web[3], "order:58217", 0),
+        (&workers[1], "invoice:20931", 12),
+        (&workers[0], "scheduler", 4 * 86_400),
+    ] {
+        service.holds(server, name, age, 120 - age % 17).await;
+    }
+    execute(
+        server,
+        &["HSET", "scheduler", "mode", "election", &workers[0].owner, "worker-1"],
+    )
+    .await;
+
+    let (expiry, later) = ((now_ms() + 110_000).to_string(), "110");
+    for reader in &web[..3] {
+        let hold = format!("{{prices}}:{}:rwlock_timeout:1", reader.owner);
+        execute(server, &["HSET", "prices", "mode", "read", &reader.owner, "1"]).await;
+        execute(server, &["SET", &hold, "1", "EX", later]).await;
+    }
+    execute(server, &["EXPIRE", "prices", later]).await;
+    execute(
+        server,
+        &["ZADD", "lockkeeper_writer:{prices}", &expiry, &importer.owner],
+    )
+    .await;
+    execute(server, &["SET", "payment-gateway", "8"]).await;
+    for worker in &workers {
+        let permit = u128::from_str_radix(&format!("5e0c5b1e21a44be06c6b{}", worker.id), 16).expect("digits");
+        let mut add = redis::cmd("ZADD");
+        add.arg(("{payment-gateway}:timeout", &expiry))
+            .arg(&permit.to_be_bytes()[..]);
+        server.query::<()>(&add).await;
+    }
+    let cooldown = format!("lockkeeper_cooldown:{}", workers[1].owner);
+    execute(server, &["HSET", "report:hourly", &cooldown, "1"]).await;
+    execute(server, &["EXPIRE", "report:hourly", "2220"]).await;
+    let keeper = Keeper::connect(&server.url()).await.expect("a server");
+    assert!(keeper.latch("migration:42").try_set_count(2).await.expect("a server"));
+    (web, workers, deploys, backup, importer)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shop_is_readable_by_day_at_night_and_on_a_phone() {
+    let Some(browser) = Browser::open(DESK).await else {
+        return;
+    };
+    let server = RedisServer::start();
+    let console = Console::start(&server, &[]).await;
+    let _services = open_shop(&server).await;
+    let away = tempfile::tempdir().expect("a folder");
+    let folder = match std::env::var_os("LOCKKEEPER_SCREENSHOTS") {
+        Some(_) => Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/screenshots")),
+        None => away.path(),
+    };
+    let is_shown = async |name, text| shows(&browser, &row(name), text).await;
+    for (window, file, paper) in [
+        (PHONE, "console-phone.png", "rgb(245, 242, 236)"),
+        (NIGHT, "console-night.png", "rgb(19, 22, 26)"),
+        (DESK, "console.png", "rgb(245, 242, 236)"),
+    ] {
+        browser.emulate(window).await;
+        visit(&browser, &console.url).await;
+        is_shown("backup:nightly", "backup on db-1 not connected").await;
+        is_shown("deploy:production", "deploy on ci-5").await;
+        is_shown("prices", "import on worker-3").await;
+        is_shown("payment-gateway", "billing on worker-1 and 1 more, 8 free").await;
+        is_shown("report:hourly", "in cooldown").await;
+        browser.click(&format!("{} .expand", row("stock:sku-4471"))).await;
+        is_shown("stock:sku-4471", "IN THIS ORDER\ncheckout on web-4 (pid 2954)").await;
+        browser.assert_fits().await;
+        let background = "return getComputedStyle(document.body).backgroundColor";
+        assert_eq!(browser.run(background).await, paper);
+        browser.picture(&folder.join(file)).await;
+    }
+    browser.click(&format!("{} .unlock", row("backup:nightly"))).await;
+    shows(&browser, "#unlock-holders", "backup on db-1 (pid 30781): not connected").await;
+    browser.fill("#reason", "db-1 is powered off").await;
+    browser.picture(&folder.join("console-unlock.png")).await;
+    assert_eq!(browser.complaints().await, Vec::<String>::new());
+}
