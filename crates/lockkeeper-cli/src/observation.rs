@@ -1,6 +1,6 @@
 //! Polls the locks that match a pattern, for `ls`, `watch` and the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +10,7 @@ use tokio::time::Instant;
 
 use crate::report::{LockReport, LockState, report};
 
-/// Scans, and refreshes of the known names, start at least this many of their durations apart. That limits
-/// the load on the server.
+/// Full scans start at least this many scan durations apart, to limit the load on the server.
 const SCAN_INTERVAL_FACTOR: u32 = 5;
 /// How many known names are inspected concurrently.
 const MAX_CONCURRENT_INSPECTIONS: usize = 16;
@@ -70,8 +69,8 @@ pub struct Observation {
     every: Duration,
     snapshot: Arc<Snapshot>,
     next_scan: Instant,
-    /// How long it takes to inspect the known names.
-    refresh_time: Duration,
+    /// The names that are inspected between two scans. `None` stands for all known names.
+    focus: Option<BTreeSet<String>>,
 }
 
 impl Observation {
@@ -89,11 +88,16 @@ impl Observation {
             every,
             snapshot: Arc::default(),
             next_scan: Instant::now(),
-            refresh_time: Duration::ZERO,
+            focus: None,
         })
     }
 
-    /// Updates the snapshot. Scans all keys if a scan is due, and otherwise inspects only the known names.
+    /// Inspects only these names between two scans. The others stay as the last scan found them.
+    pub fn focus_on(&mut self, names: BTreeSet<String>) {
+        self.focus = Some(names);
+    }
+
+    /// Updates the snapshot. Scans all keys if a scan is due, and otherwise inspects only known names.
     ///
     /// # Errors
     ///
@@ -103,22 +107,20 @@ impl Observation {
         if begun >= self.next_scan {
             self.snapshot = Arc::new(Snapshot::read(&self.keeper, &self.pattern, self.limit).await?);
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
-            // A scan inspects the names too.
-            self.refresh_time = self.refresh_time.min(begun.elapsed());
         } else {
             self.refresh().await?;
-            self.refresh_time = begun.elapsed();
         }
         Ok(&self.snapshot)
     }
 
-    /// Sleeps until the next poll is due. The pause grows with the number of locks.
+    /// Sleeps until the next poll is due.
     pub async fn pause(&self) {
-        tokio::time::sleep(pause_after_scan(self.refresh_time, self.every)).await;
+        tokio::time::sleep(self.every).await;
     }
 
     async fn refresh(&mut self) -> Result<(), Error> {
-        let names: Vec<_> = self.snapshot.locks.keys().cloned().collect();
+        let is_in_focus = |name: &&String| self.focus.as_ref().is_none_or(|focus| focus.contains(*name));
+        let names: Vec<_> = self.snapshot.locks.keys().filter(is_in_focus).cloned().collect();
         let mut all = Vec::new();
         for names in names.chunks(MAX_CONCURRENT_INSPECTIONS) {
             for found in join_all(names.iter().map(|name| self.keeper.inspect(name))).await {
@@ -126,7 +128,12 @@ impl Observation {
             }
         }
         all.retain(|found| found.kind.is_some());
-        self.snapshot = Arc::new(Snapshot::of(&self.keeper, all, self.snapshot.more).await);
+        let fresh = Snapshot::of(&self.keeper, all, self.snapshot.more).await;
+        let locks = &mut Arc::make_mut(&mut self.snapshot).locks;
+        for name in &names {
+            locks.remove(name);
+        }
+        locks.extend(fresh.locks);
         Ok(())
     }
 }
@@ -180,7 +187,6 @@ fn without_times(lock: &LockReport) -> LockReport {
 mod tests {
     use super::{Change, Observation, Snapshot, changes};
     use lockkeeper::Keeper;
-    use std::sync::Arc;
     use std::time::Duration;
 
     const INTERVAL: Duration = Duration::from_millis(1);
@@ -189,8 +195,8 @@ mod tests {
     async fn added_changed_and_removed_locks_are_reported() {
         let keeper = Keeper::embedded();
         let mut observation = Observation::new(keeper.clone(), "o:*", 10, INTERVAL).expect("a pattern");
-        assert_eq!(observation.poll().await.expect("a snapshot"), &Arc::default());
-        let mut before = Arc::<Snapshot>::default();
+        let mut before = observation.poll().await.expect("a snapshot").clone();
+        assert_eq!(*before, Snapshot::default());
         let mut reported = async || {
             observation.pause().await;
             let now = observation.poll().await.expect("a snapshot").clone();
@@ -234,22 +240,6 @@ mod tests {
                 return;
             }
         }
-    }
-
-    #[tokio::test]
-    async fn the_pause_grows_with_the_duration_of_a_refresh() {
-        let keeper = Keeper::embedded();
-        let mut guards = Vec::new();
-        for number in 0..1_000 {
-            guards.push(keeper.mutex(format!("o:{number}")).lock().await.expect("it is free"));
-        }
-        let mut observation = Observation::new(keeper, "*", 1_000, Duration::ZERO).expect("a pattern");
-        observation.poll().await.expect("a scan");
-        observation.next_scan += Duration::from_secs(3_600);
-        observation.poll().await.expect("a refresh");
-        let begun = std::time::Instant::now();
-        observation.pause().await;
-        assert!(!observation.refresh_time.is_zero() && begun.elapsed() >= observation.refresh_time * 4);
     }
 
     #[tokio::test]

@@ -66,7 +66,7 @@ pub struct WatchArguments {
     #[command(flatten)]
     pub filter: FilterArguments,
 
-    /// The pause between two refreshes; it grows with many locks, and new names are found later among many keys
+    /// The pause between two refreshes; on a server with many keys, the scan for new names runs less often
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 

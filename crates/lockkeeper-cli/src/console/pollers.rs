@@ -6,7 +6,7 @@ use crate::output::sanitized;
 use crate::runtime::spawn;
 use axum::http::StatusCode;
 use lockkeeper::Keeper;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -16,12 +16,21 @@ use tokio_util::sync::CancellationToken;
 const MAX_PATTERNS: usize = 16;
 
 /// The latest result of polling a pattern.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct PollResult {
     /// `None` until a poll succeeds.
     pub(super) snapshot: Option<Arc<Snapshot>>,
     /// The error of the last poll, if it failed.
     pub(super) error: Option<String>,
+    /// The names that were sent to pages since the last poll.
+    shown: Mutex<BTreeSet<String>>,
+}
+
+impl PollResult {
+    /// A page adds its names here. Only those are refreshed between two scans, however many locks there are.
+    pub(super) fn shown(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The polling tasks, by pattern.
@@ -73,19 +82,18 @@ impl Pollers {
     /// Polls for as long as there are subscribers.
     async fn observe(&self, pattern: &str, mut observation: Observation, sender: &watch::Sender<PollResult>) {
         loop {
-            let latest = match observation.poll().await {
-                Ok(snapshot) => PollResult {
-                    snapshot: Some(Arc::clone(snapshot)),
-                    error: None,
-                },
-                Err(error) => PollResult {
-                    snapshot: sender.borrow().snapshot.clone(),
-                    error: Some(sanitized(error)),
-                },
+            // Pages are sent nothing while nothing changes, and then keep their names.
+            let shown = std::mem::take(&mut *sender.borrow().shown());
+            if !shown.is_empty() {
+                observation.focus_on(shown);
+            }
+            let (snapshot, error) = match observation.poll().await {
+                Ok(snapshot) => (Some(Arc::clone(snapshot)), None),
+                Err(error) => (sender.borrow().snapshot.clone(), Some(sanitized(error))),
             };
             sender.send_if_modified(|present| {
-                let is_new = *present != latest;
-                *present = latest;
+                let is_new = present.snapshot != snapshot || present.error != error;
+                (present.snapshot, present.error) = (snapshot, error);
                 is_new
             });
             tokio::select! {

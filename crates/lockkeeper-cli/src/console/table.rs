@@ -76,6 +76,7 @@ struct LockRow {
 }
 
 impl TablePage {
+    /// Builds the page, and has the poller keep its rows up to date.
     pub(super) fn new(latest: &PollResult, query: &TableQuery, read_only: bool) -> Self {
         let error = latest.error.clone();
         let Some(snapshot) = &latest.snapshot else {
@@ -105,6 +106,7 @@ impl TablePage {
         let page = query.page.min(matching.len().saturating_sub(1) / ROWS_PER_PAGE);
         let skipped = page * ROWS_PER_PAGE;
         let rows = matching.iter().skip(skipped).take(ROWS_PER_PAGE);
+        latest.shown().extend(rows.clone().map(|lock| lock.name.clone()));
         Self {
             locks: Some(rows.map(|lock| LockRow::new(lock, read_only)).collect()),
             page,

@@ -72,7 +72,7 @@ pub enum Error {
     /// The connection failed, or the server did not reply in time.
     ///
     /// This says nothing about who holds the lock.
-    #[error("the server could not be reached{} while {doing}: {detail}", quoted(name.as_deref()))]
+    #[error("the server could not be reached while {doing}{}: {detail}", quoted(name.as_deref()))]
     Unreachable {
         /// The operation that failed.
         doing: &'static str,

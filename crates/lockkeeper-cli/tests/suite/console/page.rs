@@ -198,9 +198,14 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     let mut crashed = holder(&server, &["--lease", "10m"], "report").await;
     crashed.kill().expect("it runs");
     let console = Console::start(&server, &[]).await;
-    let Some(browser) = opened(DESK, &console.url).await else {
+    let Some(browser) = Browser::open(DESK).await else {
         return;
     };
+    browser.visit(&console.url).await;
+    wait_until("the first scan ends", TIMEOUT * 4, async || {
+        browser.text("#link").await == "live"
+    })
+    .await;
     let starts_with = async |name, range| {
         shows(&browser, "tbody th", name).await;
         shows(&browser, "#range", range).await;
@@ -225,6 +230,22 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
         (&last["page"], &last["locks"][0]["name"]),
         (&200.into(), &"report".into())
     );
+    browser.click("#previous").await;
+    starts_with("order:10000", "1–50 of 10,001").await;
+
+    // Between two scans, only the visible rows are refreshed. A scan may come in between, so this is repeated.
+    let mut was_partial = false;
+    for round in 0..5 {
+        let names = [10_001 + round, 15_000 + round].map(|number| format!("order:{number}"));
+        execute(&server, &["DEL", &names[0], &names[1]]).await;
+        is_gone(&browser, &row(&names[0])).await;
+        was_partial |= console.request("GET", "/api/locks", &[], None).json()["matching"] != 9_999 - 2 * round;
+        if was_partial {
+            break;
+        }
+    }
+    assert!(was_partial);
+
     browser.click("#kinds [value='fair mutex']").await;
     starts_with("order:17777", "1–1 of 1").await;
     shows(&browser, "#disconnected", "1 not connected").await;

@@ -26,6 +26,11 @@ async fn confine(url: &str, servers: &[&RedisServer]) -> String {
     let printed = text(&run(url, &["doctor"]).stdout);
     let command = printed.lines().find(|line| line.starts_with("ACL SETUSER "));
     let command = command.unwrap_or_else(|| panic!("no rule in {printed}"));
+    let shared = ["~lockkeeper_probe:*", "~lockkeeper_process:*", "~lockkeeper_quarantine"];
+    for pattern in command.split(' ').filter(|word| word.starts_with(['~', '&'])) {
+        let start = pattern.split('*').next().unwrap_or_default();
+        assert!(start.contains("shop") || shared.contains(&pattern), "{pattern}");
+    }
     let command = command.replace(" USER ", " app ").replace(">PASSWORD", ">hunter2");
     for server in servers {
         execute(server, &command.split(' ').collect::<Vec<_>>()).await;
@@ -34,8 +39,8 @@ async fn confine(url: &str, servers: &[&RedisServer]) -> String {
 }
 
 /// Checks that the confined user can use every object, with and without a hash tag, but no other prefix.
-async fn the_printed_rule_works(bare_url: &str, prefix: &str, servers: &[&RedisServer]) {
-    let url = confine(&with_parameters(bare_url, &format!("prefix={prefix}")), servers).await;
+async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&RedisServer]) {
+    let url = confine(&with_parameters(bare_url, parameters), servers).await;
     for name in ["order", "{order}"] {
         let output = run(&url, &["doctor", "--json", "--name", name]);
         let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
@@ -69,7 +74,7 @@ async fn the_printed_rule_works(bare_url: &str, prefix: &str, servers: &[&RedisS
 
     let outsider = Keeper::connect(&bare_url.replace("://", "://app:hunter2@")).await;
     let outsider = outsider.expect("a server");
-    for name in ["blog:job", "{blog}:job", &format!("blog:{prefix}job")] {
+    for name in ["blog:job", "{blog}:job", "blog:shop:job", "blog:{shop}:job"] {
         let locked = outsider.mutex(name).try_lock().await.map(drop);
         for result in [
             locked,
@@ -92,21 +97,20 @@ async fn the_printed_rule_works(bare_url: &str, prefix: &str, servers: &[&RedisS
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_printed_rule_works_on_one_server() {
     let server = RedisServer::start();
-    let url = with_parameters(&server.url_for_db(1), "quarantine=1m");
-    the_printed_rule_works(&url, "{shop}:", &[&server]).await;
+    the_printed_rule_works(&server.url_for_db(1), "prefix={shop}:&quarantine=1m", &[&server]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_printed_rule_works_on_a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
-    the_printed_rule_works(&cluster.url(), "shop:", &Vec::from_iter(cluster.nodes())).await;
+    the_printed_rule_works(&cluster.url(), "prefix=shop:", &Vec::from_iter(cluster.nodes())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_printed_rule_works_behind_sentinels() {
     let group = ReplicatedGroup::start().await;
     let url = with_parameters(&group.url(), "replicas=1");
-    the_printed_rule_works(&url, "shop:", &Vec::from_iter(group.nodes())).await;
+    the_printed_rule_works(&url, "prefix=shop:", &Vec::from_iter(group.nodes())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,7 +118,7 @@ async fn the_printed_rule_works_on_a_quorum() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let hosts = servers.each_ref().map(|server| server.address().to_string());
     let url = format!("quorum://{}?durable=true", hosts.join(","));
-    the_printed_rule_works(&url, "shop:", &servers.each_ref()).await;
+    the_printed_rule_works(&url, "prefix=shop:", &servers.each_ref()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
