@@ -67,7 +67,8 @@ impl Pollers {
                 format!("at most {MAX_PATTERNS} at a time; close a page, or watch the same pattern"),
             ));
         }
-        let observation = Observation::new(self.keeper.clone(), pattern, self.limit, self.every)?;
+        let mut observation = Observation::new(self.keeper.clone(), pattern, self.limit, self.every)?;
+        observation.focus_on(BTreeSet::new());
         let (sender, receiver) = watch::channel(PollResult::default());
         watched.insert(pattern.to_owned(), sender.clone());
         let (pollers, pattern) = (self.clone(), pattern.to_owned());
