@@ -197,7 +197,7 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     execute(&server, &["EVAL", queue, "0", JAVA]).await;
     let mut crashed = holder(&server, &["--lease", "10m"], "report").await;
     crashed.kill().expect("it runs");
-    let console = Console::start(&server, &[]).await;
+    let console = Console::start(&server, &["--every", "1s"]).await;
     let Some(browser) = Browser::open(DESK).await else {
         return;
     };

@@ -104,7 +104,7 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
         &["RPUSH", "redisson_lock_queue:{deploy:production}", &deploys[1].owner],
     )
     .await;
-    web[1].holds(server, "stock:sku-4471", 1, 120).await;
+    web[1].holds(server, "stock:sku-4471", 1, 300).await;
     for waiter in [3, 0, 2] {
         web[waiter].waits_for(server, "stock:sku-4471").await;
     }
@@ -115,7 +115,7 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
         (&workers[1], "invoice:20931", 12),
         (&workers[0], "scheduler", 4 * 86_400),
     ] {
-        service.holds(server, name, age, 120 - age % 17).await;
+        service.holds(server, name, age, 60 - age % 17).await;
     }
     execute(
         server,
@@ -123,7 +123,7 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     )
     .await;
 
-    let (expiry, later) = ((now_ms() + 110_000).to_string(), "110");
+    let (expiry, later) = ((now_ms() + 300_000).to_string(), "300");
     for reader in &web[..3] {
         let hold = format!("{{prices}}:{}:rwlock_timeout:1", reader.owner);
         execute(server, &["HSET", "prices", "mode", "read", &reader.owner, "1"]).await;

@@ -102,14 +102,8 @@ pub(super) fn confining_rule(nodes: &[&RedisConfig], is_sharded: bool) -> Option
     let channels: BTreeSet<_> = channels.iter().map(pattern).collect();
     // Scripts get channel names as keys.
     let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
-    keys.extend(
-        [
-            &clock_key_with("????", node.prefix.as_str()),
-            PROBE_PREFIX,
-            RECORD_PREFIX,
-        ]
-        .map(|key| format!("{key}*")),
-    );
+    let any_clock_key = clock_key_with("????", node.prefix.as_str());
+    keys.extend([&any_clock_key, PROBE_PREFIX, RECORD_PREFIX].map(|start| format!("{start}*")));
     keys.extend(node.quarantine.map(|_| quarantine::RECORD.to_owned()));
 
     let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
