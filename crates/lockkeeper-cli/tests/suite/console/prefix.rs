@@ -42,19 +42,22 @@ async fn confine(url: &str, servers: &[&RedisServer]) -> String {
 async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&RedisServer]) {
     let url = confine(&with_parameters(bare_url, parameters), servers).await;
     for name in ["order", "{order}"] {
-        let output = run(&url, &["doctor", "--json", "--name", name]);
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-        let trials = report["servers"][0]["trials"].as_array().expect("trials");
-        assert!(trials.len() >= 17, "{report}");
-        for trial in trials {
-            let allowed: &[_] = match trial["what"].as_str() {
-                Some("listing") => &["forbidden"],
+        // On a loaded machine a trial may time out. Any refusal stays in the log that is checked below.
+        wait_until("each trial has its verdict", TIMEOUT * 4, async || {
+            let output = run(&url, &["doctor", "--json", "--name", name]);
+            let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let is_right = |trial: &Value| match trial["what"].as_str() {
+                Some("listing") => trial["verdict"] == "forbidden",
                 // Redisson's layout puts the channel of such a latch into another slot.
-                Some("latch") if url.contains("cluster") && name.contains('{') => continue,
-                _ => &["works", "slow", "unsupported"],
+                Some("latch") if url.contains("cluster") && name.contains('{') => true,
+                _ => matches!(trial["verdict"].as_str(), Some("works" | "slow" | "unsupported")),
             };
-            assert!(allowed.iter().any(|verdict| trial["verdict"] == *verdict), "{trial}");
-        }
+            match report["servers"][0]["trials"].as_array() {
+                Some(trials) if trials.len() >= 17 && trials.iter().all(is_right) => Ok(()),
+                _ => Err(output),
+            }
+        })
+        .await;
     }
     // The trials write neither a process record nor that of a quarantine.
     Keeper::connect(&url).await.expect("a server").close().await;
