@@ -149,6 +149,10 @@ impl Contender {
                 return;
             }
             if !self.engine.is_alive(&*self.session) {
+                if self.session.proof().is_gone() {
+                    // The next heartbeat may be far off, and the holder must not wait for it.
+                    self.removal.send();
+                }
                 return self.wake_waiter();
             }
             // Without a watch only the caller's next step moves a waiter on, and its future may never be polled again.
