@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::{wait_until, with_parameters};
 use tokio::time::timeout;
 
-use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
+use super::{HOUR, PATIENCE, beating, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::{Site, soon};
 
 super::on_postgres!(
@@ -34,9 +34,9 @@ async fn a_late_heartbeat_revives_no_session() {
     let _guard = lock(&quiet(&site.relayed_url()).await, "a").await;
     let session = site.sql("SELECT id FROM lockkeeper.session").await.remove(0);
     let heartbeat = format!(r#"CALL lockkeeper.perform('heartbeat', '{{"session": {session}}}', NULL, NULL)"#);
-    assert_ne!(site.sql(&heartbeat).await, ["null"]);
+    assert_eq!(site.sql(&heartbeat).await, ["[]"]);
     die(&site).await;
-    assert_eq!(site.sql(&heartbeat).await, ["null"]);
+    assert_eq!(site.sql(&heartbeat).await, [r#""gone""#]);
     assert_eq!(site.sql("TABLE lockkeeper.holders").await, [""; 0]);
 }
 
@@ -65,15 +65,16 @@ async fn one_attempt_gets_a_dead_holders_lock() {
     let guard = lock(&holder, "a").await;
     die(&site).await;
     assert!(other.mutex("a").try_lock().await.unwrap().token() > guard.token());
-    assert_eq!(site.postgres_names("b").await, [""; 0]);
+    site.is_without("b").await;
 }
 
 async fn a_waiter_gets_a_dead_holders_lock() {
     let site = site().await;
     let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
-    let (_guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    die(&site).await;
-    drop(soon("the waiter", waiter).await.unwrap().unwrap());
+    let _guard = lock(&holder, "a").await;
+    site.relay.hold();
+    site.sql(&RUN_OUT.replace("now()", "now() + '2s'")).await;
+    drop(soon("the waiter", lock(&other, "a")).await);
 }
 
 /// The session has no entry, so no read of a name finds it.

@@ -105,7 +105,7 @@ async fn a_deposed_primary_expires_no_session() {
     let relay = primary.relay();
     let holder = quiet(&PostgresServer::url_of(&[relay.address(), standby.address()])).await;
     let guard = lock(&holder, "a").await;
-    let stranded = quiet(&primary.url()).await;
+    let (stranded, reaper) = (quiet(&primary.url()).await, quiet(&primary.url()).await);
     let waiter = enqueue(&stranded, "a").await;
     drop(lock(&stranded, "b").await);
     standby.upstream().hold();
@@ -115,6 +115,9 @@ async fn a_deposed_primary_expires_no_session() {
         WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
     primary.sql(run_out).await;
 
+    let attempts = wait_until("the end of the test", PATIENCE, async || {
+        reaper.mutex("a").try_lock().await.is_ok()
+    });
     // The first cancelled commit makes the mark visible. That is no reason to delete anything either.
     let cancels = async {
         for _ in 0..6 {
@@ -123,6 +126,7 @@ async fn a_deposed_primary_expires_no_session() {
     };
     tokio::select! {
         result = waiter => panic!("{result:?}"),
+        () = attempts => panic!("the name is free"),
         () = cancels => {}
     }
     let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
