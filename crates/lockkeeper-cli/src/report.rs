@@ -40,7 +40,7 @@ pub struct HolderReport {
     /// The process, the age and the connection in words.
     #[serde(skip)]
     pub description: String,
-    /// The etcd lease or ZooKeeper session with which the hold ends.
+    /// The session, or on etcd the lease, with which the hold ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
     /// The address that a holder of another library has stored.
@@ -82,7 +82,7 @@ pub struct LockReport {
     /// The kind of object, or `None` if the key does not exist.
     #[serde(serialize_with = "as_text")]
     pub kind: Option<ObjectKind>,
-    /// `redisson` or `plain`. `None` for a free lock, and on etcd and ZooKeeper.
+    /// `redisson` or `plain`. `None` for a free lock, and on other stores than Redis.
     pub layout: Option<String>,
     /// The lock's state.
     pub state: LockState,

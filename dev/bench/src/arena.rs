@@ -108,8 +108,14 @@ impl<'a> Arena<'a> {
         let (name, before) = (format!("bench:{}", self.turns), self.server.totals().await);
         let workers = self.workers.entry(contender).or_default();
         let start = Instant::now();
-        for worker in workers.iter_mut() {
-            worker.start_load(&name, length, line.load);
+        for (index, worker) in workers.iter_mut().enumerate() {
+            let has_own_names = index > 0 && line.load.names != Names::One;
+            let suffix = if has_own_names {
+                format!("-{index}")
+            } else {
+                String::new()
+            };
+            worker.start_load(&(name.clone() + &suffix), length, line.load);
         }
         let (mut pairs, mut rate, mut longest_wait) = (0.0, 0.0, 0.0);
         for worker in workers.iter_mut() {

@@ -20,6 +20,10 @@ pub(crate) enum Contender {
     Redsync,
     /// The Go library rueidislock.
     Rueidislock,
+    /// PostgreSQL's advisory locks, held by a connection.
+    Advisory,
+    /// A row with a lease in PostgreSQL, which waiters poll.
+    LeaseRow,
     /// The mutex of etcd's Go client.
     EtcdGo,
     /// The Java library Curator.
@@ -39,6 +43,9 @@ impl Contender {
                 Self::Rueidislock,
             ],
             Deployment::Cluster | Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
+            Deployment::Postgres | Deployment::PostgresSlow => &[Self::Lockkeeper, Self::Advisory, Self::LeaseRow],
+            // An advisory lock would stay with a connection that the pooler gives to others.
+            Deployment::PgBouncer => &[Self::Lockkeeper, Self::LeaseRow],
             Deployment::Etcd | Deployment::EtcdThree => &[Self::Lockkeeper, Self::EtcdGo],
             Deployment::ZooKeeper | Deployment::ZooKeeperThree => &[Self::Lockkeeper, Self::Curator],
         }
@@ -53,6 +60,8 @@ impl Contender {
             Self::Redisson => "Redisson",
             Self::Redsync => "redsync",
             Self::Rueidislock => "rueidislock",
+            Self::Advisory => "advisory lock",
+            Self::LeaseRow => "lease row",
             Self::EtcdGo => "Go client",
             Self::Curator => "Curator",
         }
@@ -69,7 +78,7 @@ impl Contender {
     }
 
     pub(crate) const fn is_in_rust(self) -> bool {
-        self.is_ours() || matches!(self, Self::Rslock)
+        self.is_ours() || matches!(self, Self::Rslock | Self::Advisory | Self::LeaseRow)
     }
 
     pub(crate) const fn needs_jvm(self) -> bool {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use crate::contender::Contender;
 use crate::figure::Figure::{self, BytesLeft, KeysLeft, LongestWait, Rate, Requests, ServerTime, Writes};
 use crate::load::{Load, Names, Object, Section};
-use crate::server::Deployment::{self, ChecksSlots, Cluster, Etcd, EtcdThree, Redis, ZooKeeper, ZooKeeperThree};
+use crate::server::Deployment::{
+    self, ChecksSlots, Cluster, Etcd, EtcdThree, PgBouncer, Postgres, PostgresSlow, Redis, ZooKeeper, ZooKeeperThree,
+};
 
 /// One workload, and what its rows in the tables show.
 #[derive(Debug)]
@@ -57,14 +59,22 @@ pub(crate) const LINES: &[Line] = &[
     Line {
         name: "one-task",
         title: "one task",
-        deployments: &[Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
+        deployments: &[
+            Postgres,
+            PgBouncer,
+            PostgresSlow,
+            Etcd,
+            EtcdThree,
+            ZooKeeper,
+            ZooKeeperThree,
+        ],
         figures: &[Rate, Requests],
         ..USUAL
     },
     Line {
         name: "many-names",
         title: "64 tasks on 64 names",
-        deployments: &[Redis, Cluster, ChecksSlots, Etcd, ZooKeeper],
+        deployments: &[Redis, Cluster, ChecksSlots, Postgres, PgBouncer, Etcd, ZooKeeper],
         load: Load::new(64, Names::PerTask, Section::Empty),
         figures: &[Rate, ServerTime, Writes],
         ..USUAL
@@ -72,7 +82,16 @@ pub(crate) const LINES: &[Line] = &[
     Line {
         name: "new-names",
         title: "64 tasks, always new names",
-        deployments: &[Redis, Cluster, ChecksSlots, Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
+        deployments: &[
+            Redis,
+            Cluster,
+            ChecksSlots,
+            Postgres,
+            Etcd,
+            EtcdThree,
+            ZooKeeper,
+            ZooKeeperThree,
+        ],
         load: NEW_NAMES,
         figures: &[Rate, ServerTime, Writes, KeysLeft, BytesLeft],
         ..USUAL
@@ -80,7 +99,7 @@ pub(crate) const LINES: &[Line] = &[
     Line {
         name: "one-name",
         title: "32 tasks on one name",
-        deployments: &[Redis, Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
+        deployments: &[Redis, Postgres, Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
         load: ONE_NAME,
         figures: &[Rate, LongestWait, Requests],
         ..USUAL
@@ -97,6 +116,40 @@ pub(crate) const LINES: &[Line] = &[
         deployments: &[Redis, Etcd],
         load: Load { tasks: 8, ..ONE_NAME },
         processes: 4,
+        ..USUAL
+    },
+    Line {
+        name: "4-keepers",
+        title: "4 processes on one name",
+        deployments: &[Postgres, PgBouncer],
+        processes: 4,
+        ..USUAL
+    },
+    Line {
+        name: "8-keepers",
+        title: "8 processes on one name",
+        deployments: &[PostgresSlow],
+        processes: 8,
+        turns: 2,
+        ..USUAL
+    },
+    Line {
+        name: "32-keepers",
+        title: "32 processes on one name",
+        deployments: &[Postgres, PgBouncer],
+        processes: 32,
+        // In a short turn, most processes would get the lock only once.
+        turns: 4,
+        ..USUAL
+    },
+    Line {
+        name: "64-keepers",
+        title: "64 processes on 64 names",
+        deployments: &[Postgres],
+        load: Load::new(1, Names::PerTask, Section::Empty),
+        processes: 64,
+        turns: 2,
+        figures: &[Rate],
         ..USUAL
     },
     Line {

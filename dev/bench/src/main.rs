@@ -13,6 +13,7 @@ mod figure;
 mod growth;
 mod line;
 mod load;
+mod postgres;
 mod rust_worker;
 mod server;
 mod shared_core;
@@ -65,8 +66,8 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
 
-    /// Also write the results into `dev/bench/README.md` and `dev/bench/chart.svg`.
-    #[arg(long, conflicts_with_all = ["stores", "only", "contenders"])]
+    /// Also write the results into `dev/bench/README.md`, and without `--stores` into `dev/bench/chart.svg`.
+    #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
     /// Serve as a worker for this contender.
@@ -86,28 +87,29 @@ fn main() {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
-    let (mut tables, mut chart) = (String::new(), Chart::default());
+    let mut chart = Chart::default();
     for &deployment in Deployment::value_variants() {
         if arguments.stores.is_empty() || arguments.stores.contains(&deployment) {
-            for table in runtime.block_on(measure_on(deployment, &arguments, &mut chart)) {
-                println!("{table}");
-                tables += &format!("{table}\n");
+            let tables = runtime.block_on(measure_on(deployment, &arguments, &mut chart));
+            let tables = String::from_iter(tables.iter().map(|table| format!("{table}\n")));
+            print!("{tables}");
+            if arguments.write {
+                let page = fs::read_to_string(README).expect("the README is readable");
+                fs::write(README, with_tables(&page, deployment, &tables)).expect("the README is writable");
             }
         }
     }
-    if arguments.write {
-        let page = fs::read_to_string(README).expect("the README is readable");
-        fs::write(README, with_tables(&page, &tables)).expect("the README is writable");
+    if arguments.write && arguments.stores.is_empty() {
         fs::write(CHART, chart.draw()).expect("the chart is writable");
     }
 }
 
-/// Replaces the text between the page's two markers.
-fn with_tables(page: &str, tables: &str) -> String {
-    let (start, end) = ("<!-- tables -->\n", "<!-- end of tables -->");
-    let (before, rest) = page.split_once(start).expect("a marker before the tables");
-    let (_, after) = rest.split_once(end).expect("a marker after the tables");
-    [before, start, tables, end, after].concat()
+/// Replaces the text between the deployment's marker and the next one.
+fn with_tables(page: &str, deployment: Deployment, tables: &str) -> String {
+    let marker = format!("<!-- {deployment:?} -->\n");
+    let (before, rest) = page.split_once(&marker).expect("a marker before the tables");
+    let end = rest.find("<!--").expect("a marker after the tables");
+    [before, &marker, tables, &rest[end..]].concat()
 }
 
 /// Runs the selected workloads on one deployment.
@@ -166,12 +168,18 @@ async fn compare(
 
 #[cfg(test)]
 mod tests {
-    use super::with_tables;
+    use super::*;
 
     #[test]
-    fn only_the_tables_of_the_readme_are_replaced() {
-        let page = with_tables(include_str!("../README.md"), "new\n");
+    fn only_the_tables_of_one_deployment_are_replaced() {
+        let mut page = include_str!("../README.md").to_owned();
+        for &deployment in Deployment::value_variants() {
+            page = with_tables(&page, deployment, "new\n");
+        }
         assert!(page.starts_with("# Benchmark\n") && page.contains("## Method") && !page.contains("pairs/s |"));
-        assert!(page.contains("<!-- tables -->\nnew\n<!-- end of tables -->"));
+        assert_eq!(
+            page.matches("-->\nnew\n<!--").count(),
+            Deployment::value_variants().len()
+        );
     }
 }

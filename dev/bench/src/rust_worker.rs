@@ -1,4 +1,4 @@
-//! The [worker](crate::worker) for Lockkeeper and rslock. Any error panics, because it would invalidate the measurement.
+//! The [worker](crate::worker) for the contenders in Rust. Any error panics, as it would invalidate the measurement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -17,6 +17,7 @@ use tokio::task::{JoinSet, yield_now};
 use crate::contender::Contender;
 use crate::crowd::{Crowd, Members};
 use crate::load::{Load, Names, Object, PERMITS, SLEEP, Section};
+use crate::postgres::{Pool, SqlLock};
 
 /// The lease of rslock's locks. Equals Lockkeeper's default.
 const LEASE: Duration = Duration::from_secs(30);
@@ -103,6 +104,7 @@ enum Client {
     Plain(Keeper),
     /// A manager for each master.
     Rslock(Vec<LockManager>),
+    Sql(Arc<Pool>),
 }
 
 #[derive(Debug)]
@@ -110,6 +112,7 @@ enum Lock {
     Mutex(Mutex),
     Semaphore(Semaphore),
     Rslock(LockManager, String),
+    Sql(SqlLock),
 }
 
 impl Client {
@@ -123,6 +126,7 @@ impl Client {
                 let manager = |host| LockManager::new(vec![format!("redis://{host}")]);
                 Self::Rslock(hosts.split(',').map(manager).collect())
             }
+            Contender::Advisory | Contender::LeaseRow => Self::Sql(Pool::new(contender, url)),
             _ => panic!("{} is not written in Rust", contender.title()),
         }
     }
@@ -136,6 +140,7 @@ impl Client {
             (Self::Rslock(managers), Object::Mutex) => {
                 Lock::Rslock(managers[shard(&name, managers.len())].clone(), name)
             }
+            (Self::Sql(pool), Object::Mutex) => Lock::Sql(pool.lock(name)),
             _ => panic!("{self:?} has no {object:?}"),
         }
     }
@@ -171,6 +176,7 @@ impl Lock {
                 section.await;
                 guard.release().await;
             }
+            Self::Sql(lock) => lock.hold_during(section).await,
         }
     }
 }

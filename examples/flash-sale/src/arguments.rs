@@ -1,5 +1,6 @@
 //! The command line. The service's options can also be set with environment variables.
 
+use crate::deployment::Deployment;
 use crate::sale::Strategy;
 use clap::{Args, Parser, Subcommand};
 use std::fmt;
@@ -55,7 +56,7 @@ pub struct ServeArguments {
     #[arg(long, env = "FLASH_SALE_WAIT", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     pub wait: Duration,
 
-    /// How long a crashed process keeps its lock
+    /// How long a crashed process keeps its lock; on PostgreSQL, the URL's session-timeout decides that
     #[arg(long, env = "FLASH_SALE_LEASE", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub lease: Duration,
 
@@ -99,16 +100,25 @@ pub struct StoreArguments {
     #[arg(long, env = "FLASH_SALE_DATABASE", hide_env_values = true, value_name = "URL")]
     pub database: Option<String>,
 
-    /// The lock server: redis://, redis+sentinel://, redis+cluster://, quorum:// or unix://; set its password in
-    /// LOCKKEEPER_PASSWORD [default: the embedded engine, for a single instance]
-    #[arg(long, env = "FLASH_SALE_REDIS", hide_env_values = true, value_name = "URL")]
-    pub redis: Option<String>,
+    /// The lock server: postgres://, redis://, redis+sentinel://, redis+cluster://, quorum:// or unix://; set its
+    /// password in LOCKKEEPER_PASSWORD [default: the database if it is PostgreSQL, otherwise the embedded engine]
+    #[arg(long, env = "FLASH_SALE_LOCKS", hide_env_values = true, value_name = "URL")]
+    pub locks: Option<String>,
+}
+
+impl StoreArguments {
+    /// The URL of the lock server, or `None` for the embedded engine.
+    #[must_use]
+    pub fn lock_url(&self) -> Option<&str> {
+        let is_postgres = |url: &&str| Deployment::of_url(Some(url)) == Deployment::Postgres;
+        self.locks.as_deref().or(self.database.as_deref().filter(is_postgres))
+    }
 }
 
 /// `flash-sale bench`.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArguments {
-    /// Number of processes that share the stock; more than one needs --redis
+    /// Number of processes that share the stock; more than one needs --locks or PostgreSQL
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub instances: u16,
 

@@ -7,7 +7,9 @@ use crate::sale::Strategy;
 pub enum Deployment {
     /// Inside this process.
     Embedded,
-    /// One server.
+    /// A PostgreSQL database.
+    Postgres,
+    /// One Redis server.
     Server,
     /// A master that sentinels watch.
     Sentinel,
@@ -24,6 +26,7 @@ impl Deployment {
         let Some(url) = url else { return Self::Embedded };
         let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
         match scheme.rsplit('+').next() {
+            Some("postgres" | "postgresql") => Self::Postgres,
             Some("sentinel") => Self::Sentinel,
             Some("cluster") => Self::Cluster,
             Some("quorum") => Self::Quorum,
@@ -36,6 +39,7 @@ impl Deployment {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Embedded => "embedded",
+            Self::Postgres => "postgres",
             Self::Server => "redis",
             Self::Sentinel => "sentinel",
             Self::Cluster => "cluster",
@@ -80,6 +84,7 @@ mod tests {
     #[test]
     fn a_deployment_follows_from_the_scheme() {
         for (url, deployment) in [
+            ("postgresql://h/shop", Deployment::Postgres),
             ("redis://h", Deployment::Server),
             ("unix:///tmp/s", Deployment::Server),
             ("valkey+unix:///tmp/s", Deployment::Server),

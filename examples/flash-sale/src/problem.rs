@@ -188,7 +188,7 @@ impl From<SaleError> for Problem {
             ),
             SaleError::FencedOff => Self::new(
                 Kind::FencedOff,
-                "a later holder has written, so the database refused the sale; nothing was sold",
+                "the holder was too late, so the database refused the sale; nothing was sold",
             ),
             SaleError::MaxHoldExceeded(limit) => {
                 tracing::warn!(?limit, "sale timed out: the database is slow or hung");

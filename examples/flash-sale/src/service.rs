@@ -87,8 +87,8 @@ impl Service {
         let address = local_address(&listener, arguments.listen);
         let metrics_address = local_address(&metrics_listener, arguments.metrics_listen);
         let stock = Stock::open(arguments.stores.database.as_deref()).await?;
-        let deployment = Deployment::of_url(arguments.stores.redis.as_deref());
-        let keeper = connect(arguments.stores.redis.as_deref()).await?;
+        let deployment = Deployment::of_url(arguments.stores.lock_url());
+        let keeper = connect(arguments.stores.lock_url()).await?;
         let rules = Rules {
             wait: arguments.wait,
             lease: arguments.lease,
@@ -228,8 +228,8 @@ async fn check_lease(lease: Duration) -> Result<(), lockkeeper::Error> {
     mutex.try_lock().await.map(drop)
 }
 
-async fn connect(redis: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
-    let Some(url) = redis else {
+async fn connect(url: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
+    let Some(url) = url else {
         return Ok(Keeper::embedded());
     };
     let mut builder = Keeper::builder();

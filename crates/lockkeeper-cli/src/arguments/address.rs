@@ -7,7 +7,7 @@ const SECRET_PARAMETER: &str = "sentinel-login";
 
 /// A server URL and its password.
 pub(super) struct Address {
-    /// The URL without the main password. It may still contain those of sentinels, or of single quorum nodes.
+    /// The URL without the main password. It may still contain those of single quorum nodes, or one in a parameter.
     pub(super) url: String,
     /// The URL without any password, safe to print.
     pub(super) redacted: String,
@@ -50,6 +50,7 @@ fn split_login_password(address: &str, scheme: &str, rest: &str) -> Option<(Stri
     }
     let Some((login, host)) = hosts.rsplit_once('@') else {
         // A later `@` means that an unescaped character in the password ended the authority early.
+        let tail = with_parameters(tail, |name| !matches!(name, "user" | "password"));
         return (hosts.is_empty() || !tail.contains('@')).then(|| (address.to_owned(), None));
     };
     let Some((user, password)) = login.split_once(':') else {
@@ -86,7 +87,8 @@ fn without_logins(url: &str) -> String {
 }
 
 fn without_parameters(url: &str) -> String {
-    // Other clients take passwords as `pass` or `sentinel_password`. The URL is printed before it is refused.
+    // PostgreSQL has `password`. Other clients have `pass` or `sentinel_password`, and the URL is printed before it is
+    // refused.
     let is_secret = |name: &str| name == SECRET_PARAMETER || name.contains("pass");
     with_parameters(url, |name| decoded(name).is_some_and(|name| !is_secret(&name)))
 }
@@ -195,6 +197,10 @@ mod tests {
             (
                 "redis+sentinel://one/m?sentinel%2Dlogin=:canary",
                 "redis+sentinel://one/m",
+            ),
+            (
+                "postgres://one/shop?user=app@example&password=can@ry&schema=locks",
+                "postgres://one/shop?user=app@example&schema=locks",
             ),
         ];
         for (address, redacted) in table {

@@ -34,7 +34,7 @@ These paths are for monitoring. The two for probes need neither the password nor
   /metrics      held locks, waiters and the age of the oldest hold for each
                 --metrics-pattern, in the format of Prometheus
 
-On etcd and ZooKeeper, the age of a hold is unknown, so /metrics reports it as 0.";
+On PostgreSQL, etcd and ZooKeeper, the age of a hold is unknown, so /metrics reports it as 0.";
 
 /// `lockkeeper console`.
 #[derive(Debug, Args)]

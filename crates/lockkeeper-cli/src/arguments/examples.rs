@@ -11,6 +11,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("In CI: one deployment at a time, in arrival order", "run --as fair --wait 20m --verbose deploy -- ./deploy"),
     ("At most three backups at once", "run --as permit --permits 3 backups -- ./backup"),
     ("With a lock that survives the loss of a server", "run --url etcd://one,two,three migration -- ./migrate"),
+    ("With a lock in the database that you already have", "run --url postgres://app@db/shop migration -- ./migrate"),
     ("Run a service on one machine, with the others on standby", "elect scheduler -- ./serve"),
     ("Exit after one term, and leave the restart to the service manager", "elect --once --lease 10s scheduler -- ./serve"),
     ("Find out who holds a lock", "show report"),
@@ -28,6 +29,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Check each member of an ensemble", "doctor --url zookeeper://one,two,three/locks"),
     ("Print the source of each script for a review", "scripts list --json"),
     ("Load the scripts as an administrator", "scripts load --url redis://admin@cache --password-file pw"),
+    ("Create the schema as an administrator", "schema | psql shop"),
+    ("Write a migration for URLs with ?schema=locks", "schema locks > locks.sql"),
     ("Install the completions for fish", "completions fish > ~/.config/fish/completions/lockkeeper.fish"),
     ("Read the manual", "man | man -l -"),
 ];

@@ -19,6 +19,9 @@ The digits in brackets are the field \"owner\" in the holder's log.
 Some layouts are ambiguous. An integer without an expiry may be a semaphore, a latch or any other counter. A short \
 string with an expiry may be a plain lock or a cache entry. Choose a PATTERN that excludes unrelated keys.
 
+On PostgreSQL, the list has the names in the URL's schema. The time left is that of the holder's session. The view \
+lockkeeper.holders also shows since when each caller has held or waited.
+
 On etcd and ZooKeeper, the list has the names directly below the URL's path, including the locks of etcdctl, Go, \
 Curator and kazoo. Their holders are shown with their lease or session. The time left is that of the holder's lease \
 on etcd. ZooKeeper does not report it, so the list says \"in session\". The age of a hold and the state of its \

@@ -10,6 +10,7 @@ mod examples;
 mod listing;
 mod lock;
 mod run;
+mod schema;
 mod scripts;
 mod secret;
 mod server;
@@ -25,6 +26,7 @@ pub use examples::examples;
 pub use listing::{FilterArguments, LISTING_NOTES, ListArguments, WatchArguments};
 pub use lock::{ShowArguments, UnlockArguments};
 pub use run::{Kind, Layout, RUN_NOTES, RunArguments};
+pub use schema::{SCHEMA_NOTES, SchemaArguments};
 pub use scripts::{ScriptsArguments, ScriptsTask};
 pub use secret::Secret;
 pub use server::{
@@ -42,7 +44,7 @@ use clap_complete::Shell;
 #[command(
     name = "lockkeeper",
     version,
-    about = "Run commands under a distributed lock on Redis, Valkey, etcd or ZooKeeper, and inspect locks",
+    about = "Run commands under a distributed lock on Redis, Valkey, PostgreSQL, etcd or ZooKeeper, and inspect locks",
     after_help = crate::exit::TABLE,
     max_term_width = 100,
     disable_help_subcommand = true
@@ -75,6 +77,8 @@ pub enum Command {
     Doctor(DoctorArguments),
     /// List the Lua scripts for Redis, or load them for users who lack the permission
     Scripts(ScriptsArguments),
+    /// Print the SQL that creates the tables and functions on PostgreSQL, for a migration
+    Schema(SchemaArguments),
     /// Print completions for a shell
     Completions(CompletionsArguments),
     /// Print the manual page in roff (try: lockkeeper man | man -l -)

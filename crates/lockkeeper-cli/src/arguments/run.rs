@@ -74,9 +74,9 @@ the release. If that fails, the lock expires with its lease.
 stored before COMMAND starts, so it also counts if COMMAND fails or the machine crashes. If COMMAND cannot be started, \
 the period is revoked. Use --fixed --lease to limit the duration of a run.
 
-On etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its session expires. \
-The session timeout is --lease, unless the URL sets session-timeout. It counts from the last heartbeat, even with \
---fixed. With the servers' default settings, it is at least 2s on etcd, and between 12s and 40s on ZooKeeper.
+On PostgreSQL, etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its \
+session expires. The session timeout is --lease but at least 2s, unless the URL sets session-timeout. It counts from \
+the last heartbeat, even with --fixed. With ZooKeeper's default settings, it is between 12s and 40s.
 
 Pass the password in LOCKKEEPER_PASSWORD or with --password-file, because other users can read command lines with ps. \
 A password in --url is moved to the environment at startup, but is visible until then. COMMAND does not inherit the \

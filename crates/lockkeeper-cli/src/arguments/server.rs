@@ -25,7 +25,7 @@ pub struct ServerArguments {
     /// The server's address.
     #[arg(
         long,
-        help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=TEXT&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
+        help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=TEXT&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
         env = URL_VARIABLE,
         hide_env_values = true,
         value_name = "URL",
@@ -116,10 +116,13 @@ impl Server {
         })
     }
 
-    /// Whether the URL names etcd or ZooKeeper.
+    /// Whether the URL names PostgreSQL, etcd or ZooKeeper.
     pub(crate) fn has_sessions(&self) -> bool {
         let scheme = self.url.split(':').next().unwrap_or_default().to_ascii_lowercase();
-        matches!(&*scheme, "etcd" | "etcds" | "zookeeper" | "zookeepers")
+        matches!(
+            &*scheme,
+            "postgres" | "postgresql" | "etcd" | "etcds" | "zookeeper" | "zookeepers"
+        )
     }
 
     /// The URL, with `default` as its session timeout if the store has sessions and the URL sets none.
@@ -245,6 +248,8 @@ mod tests {
             "redis://:canary@host",
             "quorum://a:canary@one,b:canary@two,c:canary@three",
             "redis+sentinel://one/m?sentinel-login=:canary",
+            "postgres://u:canary@one,two/shop?sslmode=require",
+            "postgresql:///shop?user=u&password=canary",
             "etcd://u:canary@one,two/locks",
             "zookeepers://u:canary@one,two?session-timeout=9s",
         ] {

@@ -1,7 +1,7 @@
 //! `lockkeeper man`: one page with every subcommand.
 
 use super::{print_document, print_error};
-use crate::arguments::{ELECT_NOTES, LISTING_NOTES, RUN_NOTES, command, examples};
+use crate::arguments::{ELECT_NOTES, LISTING_NOTES, RUN_NOTES, SCHEMA_NOTES, command, examples};
 use crate::exit::{Exit, TABLE};
 use clap_mangen::Man;
 use std::io::{self, Write};
@@ -15,6 +15,7 @@ const ENVIRONMENT: &str = "\
   LOCKKEEPER_CONSOLE_TOKEN
                        the console's force-unlock token; by default each start
                        generates a new one
+  PGHOST, PGUSER, ..   what a postgres:// URL leaves out, as in psql
   NO_COLOR             disables colour, unless it is empty";
 
 pub(super) fn print() -> Exit {
@@ -51,6 +52,7 @@ fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
         let notes = match subcommand.get_name() {
             "run" => RUN_NOTES,
             "elect" => ELECT_NOTES,
+            "schema" => SCHEMA_NOTES,
             "ls" => LISTING_NOTES,
             #[cfg(feature = "console")]
             "console" => crate::arguments::CONSOLE_NOTES,

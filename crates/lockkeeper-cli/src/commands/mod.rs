@@ -18,6 +18,7 @@ mod manual;
 mod request;
 #[cfg(target_os = "linux")]
 mod run;
+mod schema;
 mod scripts;
 mod server;
 mod show;
@@ -47,6 +48,7 @@ pub fn dispatch(command: &Command) -> Exit {
         }
         Command::Doctor(arguments) => doctor::doctor(arguments),
         Command::Scripts(arguments) => scripts::scripts(arguments),
+        Command::Schema(arguments) => schema::print(&arguments.name),
         Command::Show(arguments) => show::show(arguments),
         Command::Ls(arguments) => listing::list(arguments),
         Command::Watch(arguments) => watch::watch(arguments),

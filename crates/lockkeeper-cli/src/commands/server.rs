@@ -41,7 +41,7 @@ pub(super) async fn with_keeper<T>(
     outcome
 }
 
-/// Closes a keeper that holds no lock, so that its session on etcd or ZooKeeper does not outlive the program.
+/// Closes a keeper that holds no lock, so that its session, if the store has one, does not outlive the program.
 pub(super) async fn close(keeper: &Keeper) {
     keeper.close_within(REPLY_TIMEOUT).await;
 }
@@ -59,7 +59,7 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
 
 /// Connects, and makes calls give up on an unreachable server after `wait`. Zero allows the time for one reply.
 ///
-/// The lease also serves as the session timeout, which frees the lock after a crash on etcd and ZooKeeper.
+/// The lease also serves as the session timeout, which frees the lock after a crash on a store with sessions.
 pub(super) async fn connect_for(server: &Server, wait: Option<Duration>, lease: Lease) -> Result<Keeper, Error> {
     let settings = match wait {
         Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),

@@ -88,6 +88,7 @@ fn the_manual_page_has_every_command() {
         "LOCKKEEPER SHOW",
         "LOCKKEEPER UNLOCK",
         "LOCKKEEPER DOCTOR",
+        "LOCKKEEPER SCHEMA",
         "LOCKKEEPER_DEADLINE",
         "max\\-hold",
     ] {
@@ -96,8 +97,25 @@ fn the_manual_page_has_every_command() {
 }
 
 #[test]
+fn the_schema_is_printed_without_a_server() {
+    for (words, name) in [(&["schema"][..], "lockkeeper"), (&["schema", "locks"], "locks")] {
+        let output = lockkeeper(words);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        assert_eq!(text(&output.stdout), lockkeeper::postgres::schema(name).unwrap());
+    }
+    let output = lockkeeper(&["schema", "postgres://u:canary@host"]);
+    let message = text(&output.stderr);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0));
+    assert!(message.contains("a-z") && !message.contains("canary"), "{message}");
+}
+
+#[test]
 fn commands_that_need_redis_say_so() {
-    for url in ["etcd://u:canary@127.0.0.1:1", "zookeepers://u:canary@127.0.0.1:1"] {
+    for url in [
+        "postgres://127.0.0.1:1?password=canary",
+        "etcd://u:canary@127.0.0.1:1",
+        "zookeepers://u:canary@127.0.0.1:1",
+    ] {
         let output = lockkeeper(&["scripts", "load", "--url", url]);
         let message = text(&output.stderr);
         assert_eq!(output.status.code(), Some(64), "{message}");
@@ -108,6 +126,7 @@ fn commands_that_need_redis_say_so() {
 #[test]
 fn a_store_is_either_unreachable_or_its_feature_is_named() {
     for (store, is_built) in [
+        ("postgres", cfg!(feature = "postgres")),
         ("etcd", cfg!(feature = "etcd")),
         ("zookeeper", cfg!(feature = "zookeeper")),
     ] {

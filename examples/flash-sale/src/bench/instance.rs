@@ -51,7 +51,7 @@ impl Instance {
             .kill_on_drop(true);
         for (variable, url) in [
             ("FLASH_SALE_DATABASE", &stores.database),
-            ("FLASH_SALE_REDIS", &stores.redis),
+            ("FLASH_SALE_LOCKS", &stores.locks),
         ] {
             match url {
                 Some(url) => command.env(variable, url),

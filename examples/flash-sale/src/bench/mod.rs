@@ -35,8 +35,8 @@ enum BenchError {
     Folder(std::io::Error),
     #[error("cannot write the results: {0}")]
     Output(std::io::Error),
-    #[error("--instances {0} needs --redis: the embedded engine lives inside one process")]
-    NeedsRedis(u16),
+    #[error("--instances {0} needs --locks, or PostgreSQL as --database: the embedded engine lives inside one process")]
+    NeedsLockServer(u16),
     #[error("{0}")]
     Unsupported(String),
     #[error(transparent)]
@@ -79,13 +79,10 @@ async fn measure(
     sales: &mut Vec<Figures>,
     stop: &CancellationToken,
 ) -> Result<(), BenchError> {
-    if arguments.instances > 1 && arguments.stores.redis.is_none() {
-        return Err(BenchError::NeedsRedis(arguments.instances));
+    if arguments.instances > 1 && arguments.stores.lock_url().is_none() {
+        return Err(BenchError::NeedsLockServer(arguments.instances));
     }
-    let strategies = chosen(
-        &arguments.strategies,
-        Deployment::of_url(arguments.stores.redis.as_deref()),
-    )?;
+    let strategies = chosen(&arguments.strategies, Deployment::of_url(arguments.stores.lock_url()))?;
     let (stores, _folder) = shared_stores(&arguments.stores)?;
     let mut instances = Vec::new();
     for _ in 0..arguments.instances {

@@ -48,7 +48,7 @@ pub(crate) struct RunView {
     /// Why it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
-    /// Where the locks are kept: `embedded`, `redis`, `sentinel`, `cluster` or `quorum`.
+    /// Where the locks are kept: `embedded`, `postgres`, `redis`, `sentinel`, `cluster` or `quorum`.
     pub(crate) engine: &'static str,
     /// Strategies that this deployment does not support. A run that includes one is rejected.
     pub(crate) unsupported: Vec<Strategy>,

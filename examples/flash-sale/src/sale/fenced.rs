@@ -3,20 +3,44 @@
 //! Every lock strategy cancels its work when it learns that the lock is lost. That is too late for a write that is
 //! already on its way, or if the lock was released by force or lost in a failover. Here the database decides.
 
-use super::{Outcome, Purchase, SaleError};
-use crate::stock::Condition;
+use super::{Outcome, Purchase, SaleError, Strategy, lock};
+use crate::stock::{Condition, Dialect};
 use lockkeeper::{Mutex, Token};
+use std::time::Duration;
+
+/// How much longer than its work a transaction may be idle. A frozen holder blocks the next one that long.
+const IDLE_MARGIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn sell(purchase: Purchase, mutex: Mutex) -> Result<Outcome, SaleError> {
     let mutex = mutex.lease(purchase.lease()).wait(purchase.wait());
     let sale = mutex.carry(|hold| async move {
-        purchase.place.served(hold.token().get());
-        purchase.with_timeout(buy(&purchase, hold.token())).await
+        let token = hold.token();
+        purchase.place.served(token.get());
+        match purchase.shop.stock.dialect() {
+            Dialect::Postgres => purchase.with_timeout(buy_in_transaction(&purchase, token)).await,
+            Dialect::MySql | Dialect::Sqlite => purchase.with_timeout(buy_with_column(&purchase, token)).await,
+        }
     });
     sale.await
 }
 
-async fn buy(purchase: &Purchase, token: Token) -> Result<Outcome, SaleError> {
+/// The whole purchase is one transaction behind `lockkeeper.fence`, so its write needs no condition.
+async fn buy_in_transaction(purchase: &Purchase, token: Token) -> Result<Outcome, SaleError> {
+    let (shop, name) = (&purchase.shop, lock(Strategy::Fenced));
+    let idle_limit = shop.rules.think.saturating_add(IDLE_MARGIN);
+    let mut transaction = shop.stock.begin_fenced(name, token.into(), idle_limit).await?;
+    let waited = purchase.asked.elapsed();
+    let snapshot = transaction.read(&purchase.event).await?;
+    if snapshot.left == 0 {
+        return Ok(Outcome::SoldOut);
+    }
+    purchase.think().await;
+    transaction.commit(purchase.sale(Some(token)), snapshot).await?;
+    Ok(purchase.asked.receipt(snapshot.left - 1, Some(token), waited))
+}
+
+/// The stock's row has a column with the highest token, which the write compares and raises.
+async fn buy_with_column(purchase: &Purchase, token: Token) -> Result<Outcome, SaleError> {
     let waited = purchase.asked.elapsed();
     let snapshot = purchase.read().await?;
     if snapshot.left == 0 {
@@ -26,7 +50,7 @@ async fn buy(purchase: &Purchase, token: Token) -> Result<Outcome, SaleError> {
     if purchase.record(Some(token), Condition::NotFencedOff).await? {
         return Ok(purchase.asked.receipt(snapshot.left - 1, Some(token), waited));
     }
-    if purchase.read().await?.fence > i64::from(token) {
+    if purchase.shop.stock.highest_token(&purchase.event).await? > i64::from(token) {
         return Err(SaleError::FencedOff);
     }
     // No later holder has written, so the write failed because the stock was emptied in the meantime.

@@ -104,10 +104,10 @@ impl Shop {
         self.stock.put_if_new(TICKET, tickets).await
     }
 
-    /// The mutex for the `fenced` strategy. A quorum has no fenced mutex, but its ordinary mutex has rising tokens too.
+    /// The mutex for the `fenced` strategy. Where there is no fenced mutex, the ordinary one has rising tokens too.
     fn fenced_mutex(&self, name: &str) -> Mutex {
         match self.deployment {
-            Deployment::Quorum => self.keeper.mutex(name),
+            Deployment::Postgres | Deployment::Quorum => self.keeper.mutex(name),
             _ => self.keeper.fenced_mutex(name),
         }
     }
@@ -153,13 +153,16 @@ impl Purchase {
         tokio::time::sleep(self.shop.rules.think).await;
     }
 
-    async fn record(&self, token: Option<Token>, condition: Condition) -> Result<bool, SaleError> {
-        let sale = Sale {
+    fn sale(&self, token: Option<Token>) -> Sale<'_> {
+        Sale {
             event: &self.event,
             buyer: &self.buyer,
             token: token.map_or(0, i64::from),
-        };
-        Ok(self.shop.stock.record(sale, condition).await?)
+        }
+    }
+
+    async fn record(&self, token: Option<Token>, condition: Condition) -> Result<bool, SaleError> {
+        Ok(self.shop.stock.record(self.sale(token), condition).await?)
     }
 
     /// Buys under an exclusive lock with this token.

@@ -34,13 +34,23 @@ pub(crate) enum SaleError {
     #[error(transparent)]
     Lock(#[from] lockkeeper::Error),
     #[error(transparent)]
-    Stock(#[from] StockError),
+    Stock(StockError),
     #[error("all {attempts} attempts conflicted with other buyers")]
     Contended { attempts: u32 },
-    #[error("the database has seen a later holder's write, and refused this one")]
+    #[error("the database refused the write of a former holder")]
     FencedOff,
     #[error("the sale held the lock for longer than {0:?}")]
     MaxHoldExceeded(Duration),
+}
+
+impl From<StockError> for SaleError {
+    fn from(error: StockError) -> Self {
+        if error.is_fenced_off() {
+            Self::FencedOff
+        } else {
+            Self::Stock(error)
+        }
+    }
 }
 
 /// When a buyer asked for a ticket.

@@ -52,15 +52,19 @@ impl Dialect {
             Self::Postgres => "bigint generated always as identity primary key",
             Self::Sqlite => "integer primary key",
         };
+        let fence = match self {
+            Self::Postgres => "",
+            Self::MySql | Self::Sqlite => ", fence bigint not null default 0",
+        };
         [
-            "create table if not exists ticket_stock (
-                event varchar(64) not null primary key,
-                stock bigint not null,
-                remaining bigint not null,
-                version bigint not null default 0,
-                fence bigint not null default 0
-            )"
-            .to_owned(),
+            format!(
+                "create table if not exists ticket_stock (
+                    event varchar(64) not null primary key,
+                    stock bigint not null,
+                    remaining bigint not null,
+                    version bigint not null default 0{fence}
+                )"
+            ),
             format!(
                 "create table if not exists ticket_sale (
                     number {number},

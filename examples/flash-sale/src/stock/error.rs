@@ -18,6 +18,19 @@ pub enum StockError {
     NotForSale(String),
 }
 
+impl StockError {
+    /// Whether PostgreSQL has ended a fenced transaction, because its token was stale or it was idle for too long.
+    #[must_use]
+    pub fn is_fenced_off(&self) -> bool {
+        const IDLE_IN_TRANSACTION_TIMEOUT: &str = "25P03";
+        let Self::Database(sqlx::Error::Database(error)) = self else {
+            return false;
+        };
+        let code = error.code().unwrap_or_default();
+        lockkeeper::postgres::is_stale(&code) || code == IDLE_IN_TRANSACTION_TIMEOUT
+    }
+}
+
 // `#[from]` would also return the cause, which the message shows, as the source.
 impl From<sqlx::Error> for StockError {
     fn from(error: sqlx::Error) -> Self {

@@ -6,11 +6,16 @@
 mod books;
 mod dialect;
 mod error;
+mod fenced;
+mod row;
 
 pub use books::Books;
 pub use dialect::Dialect;
 pub use error::StockError;
+pub use fenced::FencedTransaction;
 
+use lockkeeper::postgres::DEFAULT_SCHEMA;
+use row::{read, record};
 use sqlx::any::AnyPoolOptions;
 use sqlx::{AnyConnection, AnyPool, Connection, Executor, Row};
 use std::fmt;
@@ -43,8 +48,6 @@ pub struct Snapshot {
     pub left: u64,
     /// Rises with every write.
     pub version: i64,
-    /// The highest fencing token that has written.
-    pub fence: i64,
 }
 
 /// A sale to be written.
@@ -68,6 +71,8 @@ pub enum Condition {
     /// A ticket is left at the moment of writing.
     SomeLeft,
     /// A ticket is left, and no later holder has written: the highest token is not above the sale's.
+    ///
+    /// On PostgreSQL the table has no column for that. Use [`Stock::begin_fenced`] there.
     NotFencedOff,
 }
 
@@ -165,17 +170,17 @@ impl Stock {
     /// # Errors
     /// If the database fails.
     pub async fn read(&self, event: &str) -> Result<Option<Snapshot>, StockError> {
-        let statement = self.adapt("select remaining, version, fence from ticket_stock where event = $1");
-        let row = sqlx::query(&statement)
-            .bind(event.to_owned())
-            .fetch_optional(&self.0.reading)
-            .await?;
-        let Some(row) = row else { return Ok(None) };
-        Ok(Some(Snapshot {
-            left: loaded(row.try_get(0)?),
-            version: row.try_get(1)?,
-            fence: row.try_get(2)?,
-        }))
+        read(self.0.dialect, &mut *self.0.reading.acquire().await?, event).await
+    }
+
+    /// The highest token that has written under [`Condition::NotFencedOff`].
+    ///
+    /// # Errors
+    /// If the database fails or is PostgreSQL, or the event is not for sale.
+    pub async fn highest_token(&self, event: &str) -> Result<i64, StockError> {
+        let statement = self.adapt("select fence from ticket_stock where event = $1");
+        let query = sqlx::query_scalar(&statement).bind(event.to_owned());
+        Ok(query.fetch_one(&self.0.reading).await?)
     }
 
     /// Writes a sale if the condition holds. Returns whether it did.
@@ -186,48 +191,7 @@ impl Stock {
     /// # Cancelling
     /// Nothing is written, unless the commit was already on its way.
     pub async fn record(&self, sale: Sale<'_>, condition: Condition) -> Result<bool, StockError> {
-        let (statement, numbers) = match condition {
-            Condition::Overwrite(seen) => (
-                "update ticket_stock set remaining = $1, version = version + 1 where event = $2",
-                vec![Bind::Number(stored(seen.left.saturating_sub(1))), Bind::Event],
-            ),
-            Condition::Unchanged(seen) => (
-                "update ticket_stock set remaining = remaining - 1, version = version + 1 \
-                 where event = $1 and version = $2 and remaining > 0",
-                vec![Bind::Event, Bind::Number(seen.version)],
-            ),
-            Condition::SomeLeft => (
-                "update ticket_stock set remaining = remaining - 1, version = version + 1 \
-                 where event = $1 and remaining > 0",
-                vec![Bind::Event],
-            ),
-            Condition::NotFencedOff => (
-                "update ticket_stock set remaining = remaining - 1, version = version + 1, fence = $1 \
-                 where event = $2 and remaining > 0 and fence <= $3",
-                vec![Bind::Number(sale.token), Bind::Event, Bind::Number(sale.token)],
-            ),
-        };
-        let statement = self.adapt(statement);
-        let mut query = sqlx::query(&statement);
-        for bind in numbers {
-            query = match bind {
-                Bind::Number(number) => query.bind(number),
-                Bind::Event => query.bind(sale.event.to_owned()),
-            };
-        }
-        let mut writing = self.0.writing.begin().await?;
-        if query.execute(&mut *writing).await?.rows_affected() == 0 {
-            writing.rollback().await?;
-            return Ok(false);
-        }
-        sqlx::query(&self.adapt("insert into ticket_sale (event, buyer, token) values ($1, $2, $3)"))
-            .bind(sale.event.to_owned())
-            .bind(sale.buyer.to_owned())
-            .bind(sale.token)
-            .execute(&mut *writing)
-            .await?;
-        writing.commit().await?;
-        Ok(true)
+        record(self.0.dialect, self.0.writing.begin().await?, sale, condition).await
     }
 
     /// Counts what was sold.
@@ -269,11 +233,6 @@ impl Stock {
     fn adapt(&self, statement: &str) -> String {
         self.0.dialect.adapt(statement)
     }
-}
-
-enum Bind {
-    Event,
-    Number(i64),
 }
 
 impl fmt::Debug for Stock {
@@ -342,6 +301,11 @@ async fn check_connection(url: &str) -> Result<(), StockError> {
 async fn make_tables(dialect: Dialect, pool: &AnyPool) -> Result<(), StockError> {
     for table in dialect.tables() {
         pool.execute(table.as_str()).await?;
+    }
+    if dialect == Dialect::Postgres {
+        // This creates `lockkeeper.fence`, which is also needed if the locks are on another server.
+        let schema = lockkeeper::postgres::schema(DEFAULT_SCHEMA).expect("the default name is valid");
+        pool.execute(schema.as_str()).await?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ fn processes_share_one_sale() {
             "bench",
             "--instances",
             "2",
-            "--redis",
+            "--locks",
             &redis.url(),
             "--requests",
             "60",
@@ -61,5 +61,5 @@ fn the_table_is_printed_and_several_processes_need_a_server() {
         "{table}"
     );
     let refused = run(&["--instances", "2"]);
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--redis"));
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--locks"));
 }

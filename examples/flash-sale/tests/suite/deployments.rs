@@ -162,7 +162,7 @@ fn the_benchmark_runs_only_supported_strategies() {
                 "--concurrency",
                 "4",
                 "--json",
-                "--redis",
+                "--locks",
                 &url,
             ])
             .args(strategies)

@@ -27,7 +27,7 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
     let folder = tempfile::tempdir().expect("a folder");
     let database = sqlite_url(&folder.path().join("stock.db")).expect("text");
     let url = redis.url();
-    let shared = ["--redis", &url, "--database", &database, "--stock", "10"];
+    let shared = ["--locks", &url, "--database", &database, "--stock", "10"];
     let (mut slow, slow_at) = start_process(&[&shared[..], &["--lease", lease, "--think", "3s"]].concat()).await;
     let (_quick, quick_at) = start_process(&shared).await;
     let stock = Stock::open(Some(&database)).await.expect("the stock");

@@ -55,7 +55,7 @@ pub(crate) async fn start(change: impl FnOnce(&mut ServeArguments)) -> Service {
 /// Arguments that put the locks on a Redis server.
 pub(crate) fn on_redis(url: &str) -> StoreArguments {
     StoreArguments {
-        redis: Some(url.to_owned()),
+        locks: Some(url.to_owned()),
         database: None,
     }
 }

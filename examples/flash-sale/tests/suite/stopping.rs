@@ -9,7 +9,7 @@ async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
-    let (mut process, at) = start_process(&["--redis", &url, "--think", "700ms"]).await;
+    let (mut process, at) = start_process(&["--locks", &url, "--think", "700ms"]).await;
     let buying = tokio::spawn(async move { buy(at, "mutex").await });
     wait_until("the buyer holds the lock", SOON, async || {
         keeper.inspect("lock:ticket:mutex").await.expect("an answer").is_held()
@@ -30,7 +30,7 @@ async fn waiters_get_503_after_the_grace_period() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
-    let (mut process, at) = start_process(&["--redis", &url, "--grace", "200ms"]).await;
+    let (mut process, at) = start_process(&["--locks", &url, "--grace", "200ms"]).await;
     let held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
     wait_until("a buyer is queued", SOON, async || {
@@ -56,7 +56,7 @@ async fn a_second_signal_ends_the_grace() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
-    let (mut process, at) = start_process(&["--redis", &url, "--grace", "1h"]).await;
+    let (mut process, at) = start_process(&["--locks", &url, "--grace", "1h"]).await;
     let _held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
     wait_until("a buyer is queued", SOON, async || {
@@ -80,7 +80,7 @@ fn invalid_settings_fail_at_startup() {
     for (option, value, reason) in [
         ("--lease", "1ms", "lease"),
         ("--database", database.as_str(), "refused"),
-        ("--redis", "redis://127.0.0.1:1", "refused"),
+        ("--locks", "redis://127.0.0.1:1", "refused"),
     ] {
         let output = std::process::Command::new(crate::stage::PROGRAM)
             .args([

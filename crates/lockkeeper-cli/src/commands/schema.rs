@@ -1,0 +1,15 @@
+//! `lockkeeper schema`.
+
+use super::server::exit_for;
+use super::{print_document, print_error};
+use crate::exit::Exit;
+
+pub(super) fn print(name: &str) -> Exit {
+    match lockkeeper::postgres::schema(name) {
+        Ok(statement) => print_document(statement.as_bytes()),
+        Err(error) => {
+            print_error(&error);
+            exit_for(&error)
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Reads and writes the stock's row on a given connection.
+
+use super::{Condition, Dialect, Sale, Snapshot, StockError, loaded, stored};
+use sqlx::{Any, AnyConnection, Row, Transaction};
+
+enum Bind {
+    Event,
+    Number(i64),
+}
+
+pub(super) async fn read(
+    dialect: Dialect,
+    connection: &mut AnyConnection,
+    event: &str,
+) -> Result<Option<Snapshot>, StockError> {
+    let statement = dialect.adapt("select remaining, version from ticket_stock where event = $1");
+    let row = sqlx::query(&statement)
+        .bind(event.to_owned())
+        .fetch_optional(connection)
+        .await?;
+    let Some(row) = row else { return Ok(None) };
+    Ok(Some(Snapshot {
+        left: loaded(row.try_get(0)?),
+        version: row.try_get(1)?,
+    }))
+}
+
+/// Writes a sale and commits if the condition holds. Returns whether it did.
+pub(super) async fn record(
+    dialect: Dialect,
+    mut writing: Transaction<'static, Any>,
+    sale: Sale<'_>,
+    condition: Condition,
+) -> Result<bool, StockError> {
+    let (statement, numbers) = match condition {
+        Condition::Overwrite(seen) => (
+            "update ticket_stock set remaining = $1, version = version + 1 where event = $2",
+            vec![Bind::Number(stored(seen.left.saturating_sub(1))), Bind::Event],
+        ),
+        Condition::Unchanged(seen) => (
+            "update ticket_stock set remaining = remaining - 1, version = version + 1 \
+                 where event = $1 and version = $2 and remaining > 0",
+            vec![Bind::Event, Bind::Number(seen.version)],
+        ),
+        Condition::SomeLeft => (
+            "update ticket_stock set remaining = remaining - 1, version = version + 1 \
+                 where event = $1 and remaining > 0",
+            vec![Bind::Event],
+        ),
+        Condition::NotFencedOff => (
+            "update ticket_stock set remaining = remaining - 1, version = version + 1, fence = $1 \
+                 where event = $2 and remaining > 0 and fence <= $3",
+            vec![Bind::Number(sale.token), Bind::Event, Bind::Number(sale.token)],
+        ),
+    };
+    let statement = dialect.adapt(statement);
+    let mut query = sqlx::query(&statement);
+    for bind in numbers {
+        query = match bind {
+            Bind::Number(number) => query.bind(number),
+            Bind::Event => query.bind(sale.event.to_owned()),
+        };
+    }
+    if query.execute(&mut *writing).await?.rows_affected() == 0 {
+        writing.rollback().await?;
+        return Ok(false);
+    }
+    sqlx::query(&dialect.adapt("insert into ticket_sale (event, buyer, token) values ($1, $2, $3)"))
+        .bind(sale.event.to_owned())
+        .bind(sale.buyer.to_owned())
+        .bind(sale.token)
+        .execute(&mut *writing)
+        .await?;
+    writing.commit().await?;
+    Ok(true)
+}
