@@ -75,3 +75,19 @@ async fn main() -> Result<(), Error> {
     let lock_url = std::env::var("REDIS_URL").unwrap_or_else(|_| database_url.clone());
     run(&database_url, &lock_url).await
 }
+
+#[cfg(all(test, repository))]
+#[tokio::test]
+async fn it_works_with_locks_on_postgres_and_on_redis() -> Result<(), Error> {
+    use lockkeeper_testkit::{Need, PostgresServer, RedisServer};
+    if Need::Postgres.is_available() {
+        let (one, other, redis) = (
+            PostgresServer::start().await,
+            PostgresServer::start().await,
+            RedisServer::start(),
+        );
+        run(&one.url(), &one.url()).await?;
+        run(&other.url(), &redis.url()).await?;
+    }
+    Ok(())
+}

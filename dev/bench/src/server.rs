@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use lockkeeper_testkit::ensemble::etcd_version;
-use lockkeeper_testkit::{Ensemble, RedisCluster, RedisServer, ServerBuilder, Store};
+use lockkeeper_testkit::{Ensemble, PgBouncer, PostgresServer, RedisCluster, RedisServer, ServerBuilder, Store};
 
 use crate::delay::delayed;
 use crate::figure::{Figure, Figures};
+use crate::postgres::{LEASE_TABLE, POOLED};
 use crate::usage::processor_time;
 
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores");
@@ -23,6 +24,13 @@ pub(crate) enum Deployment {
     Cluster,
     /// One address that refuses a script with keys of different slots, as rented Redis often does.
     ChecksSlots,
+    /// One PostgreSQL server.
+    Postgres,
+    /// The same behind PgBouncer in transaction mode.
+    #[value(name = "pgbouncer")]
+    PgBouncer,
+    /// One PostgreSQL server whose flushes take 5 ms longer.
+    PostgresSlow,
     /// One etcd server.
     Etcd,
     /// Three etcd members.
@@ -47,6 +55,8 @@ impl Deployment {
 pub(crate) enum Server {
     Redis(RedisServer),
     Cluster(RedisCluster),
+    /// A server that syncs each commit to the disk, and the pooler that all clients use.
+    Postgres(Box<PostgresServer>, Option<PgBouncer>),
     /// Servers that sync each write to the disk, and the member that all clients use. Of several, that is a follower.
     Ensemble(Ensemble, usize),
 }
@@ -59,6 +69,9 @@ impl Server {
             Deployment::Redis => Self::Redis(RedisServer::start()),
             Deployment::Cluster => Self::Cluster(RedisCluster::start_with(3, false, patient).await),
             Deployment::ChecksSlots => Self::Cluster(RedisCluster::start(1, false).await),
+            Deployment::Postgres | Deployment::PgBouncer | Deployment::PostgresSlow => {
+                Self::start_postgres(deployment).await
+            }
             Deployment::Etcd => Self::start_ensemble(Store::Etcd, 1).await,
             Deployment::EtcdThree => Self::start_ensemble(Store::Etcd, 3).await,
             Deployment::ZooKeeper => Self::start_ensemble(Store::ZooKeeper, 1).await,
@@ -66,9 +79,30 @@ impl Server {
         }
     }
 
+    async fn start_postgres(deployment: Deployment) -> Self {
+        install_stores();
+        let delay_us = if deployment == Deployment::PostgresSlow {
+            5_000
+        } else {
+            0
+        };
+        let server = PostgresServer::builder()
+            .setting("fsync", "on")
+            .setting("shared_buffers", "128MB")
+            .setting("max_connections", 500)
+            .setting("commit_delay", delay_us)
+            .setting("commit_siblings", 0);
+        let server = server.start().await;
+        server.sql(LEASE_TABLE).await;
+        let pooler = match deployment {
+            Deployment::PgBouncer => Some(PgBouncer::start(&server, 20).await),
+            _ => None,
+        };
+        Self::Postgres(Box::new(server), pooler)
+    }
+
     async fn start_ensemble(store: Store, members: usize) -> Self {
-        // A failure may concern only the other store. Otherwise the start of the server reports it.
-        let _ = Command::new(INSTALLER).stdout(std::io::stderr()).status();
+        install_stores();
         let mut builder = Ensemble::builder(store).members(members).durable();
         if store == Store::ZooKeeper {
             // The server would otherwise delete one contender's empty parents in the turn of another.
@@ -81,6 +115,16 @@ impl Server {
 
     /// The store's name and version, and the arrangement of its servers.
     pub(crate) async fn title(&self) -> String {
+        if let Self::Postgres(server, pooler) = self {
+            let facts = "SELECT split_part(version(), ' ', 2); SHOW commit_delay";
+            let facts = server.sql(facts).await;
+            let arrangement = match (pooler, &*facts[1]) {
+                (Some(_), _) => "through PgBouncer",
+                (None, "0") => "one server",
+                (None, _) => "slow flushes",
+            };
+            return format!("PostgreSQL {}, {arrangement}", facts[0]);
+        }
         let Self::Ensemble(ensemble, member) = self else {
             let masters = self.masters();
             let arrangement = match (self, masters.len()) {
@@ -103,6 +147,8 @@ impl Server {
         let reach = |address: SocketAddr| delay.map_or(address, |delay| delayed(address, delay));
         match (self, &self.masters()[..]) {
             (Self::Ensemble(ensemble, member), _) => ensemble.url_of(&[reach(ensemble.address(*member))]) + "/bench",
+            (Self::Postgres(server, None), _) => PostgresServer::url_of(&[reach(server.address())]),
+            (Self::Postgres(_, Some(pooler)), _) => PostgresServer::url_of(&[reach(pooler.address())]) + POOLED,
             (Self::Cluster(cluster), [_, _, ..]) => cluster.url(),
             (_, masters) => format!("redis://{}", reach(masters[0].address())),
         }
@@ -113,14 +159,16 @@ impl Server {
         match self {
             Self::Redis(server) => vec![server],
             Self::Cluster(cluster) => cluster.nodes().collect(),
-            Self::Ensemble(..) => Vec::new(),
+            Self::Postgres(..) | Self::Ensemble(..) => Vec::new(),
         }
     }
 
     /// What the servers have counted since their start, and what they store now.
     pub(crate) async fn totals(&self) -> Figures {
-        let Self::Ensemble(ensemble, member) = self else {
-            return redis_totals(&self.masters()).await;
+        let (ensemble, member) = match self {
+            Self::Redis(_) | Self::Cluster(_) => return redis_totals(&self.masters()).await,
+            Self::Postgres(..) => return Figures::new(),
+            Self::Ensemble(ensemble, member) => (ensemble, member),
         };
         let mut totals = match ensemble.store() {
             Store::Etcd => etcd_totals(ensemble, *member).await,
@@ -146,6 +194,11 @@ impl Server {
         }
         total
     }
+}
+
+fn install_stores() {
+    // A failure may concern only another store. Otherwise the start of the server reports it.
+    let _ = Command::new(INSTALLER).stdout(std::io::stderr()).status();
 }
 
 async fn redis_totals(masters: &[&RedisServer]) -> Figures {

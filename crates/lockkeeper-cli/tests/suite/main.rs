@@ -1,7 +1,7 @@
 //! Tests that run the `lockkeeper` executable. They share one binary, because each test binary is linked separately.
 
 mod commands;
-#[cfg(all(feature = "console", feature = "etcd", feature = "zookeeper"))]
+#[cfg(all(feature = "console", feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod consensus;
 #[cfg(feature = "console")]
 mod console;

@@ -5,14 +5,12 @@ use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Dialect, Sale, Stock};
 #[cfg(feature = "tls")]
 use lockkeeper_testkit::Authority;
-use lockkeeper_testkit::{Identity, free_address, wait_until};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use lockkeeper_testkit::{Identity, Need, PostgresServer, free_address, needs, wait_until};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 use tempfile::TempDir;
 
-/// A database server, stopped on drop.
+/// A MariaDB server, stopped on drop.
 struct Server {
     child: Child,
     _folder: TempDir,
@@ -54,22 +52,28 @@ async fn sells(stock: Stock, dialect: Dialect) {
     stock.put_if_new(TICKET, 5).await.expect("for sale");
     stock.put_if_new(TICKET, 9).await.expect("it was there");
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
-    assert_eq!((seen.left, seen.fence), (5, 0));
+    assert_eq!(seen.left, 5);
     assert_eq!(stock.read("nothing").await.expect("an answer"), None);
-    let record = async |token, condition| {
-        let sale = Sale {
-            event: TICKET,
-            buyer: "Ælfric",
-            token,
-        };
-        stock.record(sale, condition).await.expect("an answer")
+    let sale = |token| Sale {
+        event: TICKET,
+        buyer: "Ælfric",
+        token,
     };
+    let record = async |token, condition| stock.record(sale(token), condition).await.expect("an answer");
     let high = 1_796_275_421_548_002;
-    assert!(record(high, Condition::NotFencedOff).await);
-    assert!(!record(high - 1, Condition::NotFencedOff).await);
+    if dialect == Dialect::Postgres {
+        let begin = async |token| stock.begin_fenced("lock", token, Duration::MAX).await;
+        let mut transaction = begin(high).await.expect("the first holder");
+        assert_eq!(transaction.read(TICKET).await.expect("for sale"), seen);
+        transaction.commit(sale(high), seen).await.expect("sold");
+        assert!(begin(high - 1).await.expect_err("late").is_fenced_off());
+    } else {
+        assert!(record(high, Condition::NotFencedOff).await);
+        assert!(!record(high - 1, Condition::NotFencedOff).await);
+        assert_eq!(stock.highest_token(TICKET).await.expect("an answer"), high);
+    }
     assert!(!record(0, Condition::Unchanged(seen)).await);
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
-    assert_eq!(seen.fence, high);
     assert!(record(0, Condition::Unchanged(seen)).await);
     assert!(
         record(0, Condition::Overwrite(seen)).await,
@@ -123,11 +127,9 @@ async fn mariadb() {
 
 #[tokio::test]
 async fn postgres() {
-    let Some((_server, port)) = start_postgres(None) else {
-        return;
-    };
-    let url = format!("postgres://shop@127.0.0.1:{port}/postgres");
-    sells(opened(&url).await, Dialect::Postgres).await;
+    needs!(Need::Postgres);
+    let server = PostgresServer::start().await;
+    sells(opened(&server.url()).await, Dialect::Postgres).await;
 }
 
 #[cfg(feature = "tls")]
@@ -152,11 +154,11 @@ async fn mariadb_over_tls() {
 #[cfg(feature = "tls")]
 #[tokio::test]
 async fn postgres_over_tls() {
+    needs!(Need::Postgres);
     let authority = Authority::new();
-    let Some((_server, port)) = start_postgres(Some(&authority.issue(&["127.0.0.1"]))) else {
-        return;
-    };
-    let url = format!("postgres://shop@127.0.0.1:{port}/postgres");
+    let builder = PostgresServer::builder().tls(&authority.issue(&["127.0.0.1"]), &authority);
+    let server = builder.access_rules("hostssl all all 127.0.0.1/32 trust").start().await;
+    let url = server.url();
     let known = "sslmode=verify-full&sslrootcert=";
     sells_over_tls_alone(
         &url,
@@ -222,86 +224,7 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     Some((Server { child, _folder: folder }, port))
 }
 
-/// Starts a server with a database `postgres` and a user `shop`. With a certificate, it requires TLS.
-fn start_postgres(certificate: Option<&Identity>) -> Option<(Server, u16)> {
-    let (Some(initdb), Some(postgres)) = (postgres_program("initdb"), postgres_program("postgres")) else {
-        println!("SKIPPED: no PostgreSQL server here; install the package postgresql to run this test");
-        return None;
-    };
-    // It refuses to run as root.
-    let user = match is_root().then(|| (number_of("-u", "postgres"), number_of("-g", "postgres"))) {
-        None => None,
-        Some((Some(uid), Some(gid))) => Some((uid, gid)),
-        Some(_) => {
-            println!("SKIPPED: there is no user postgres, and the server will not run as root");
-            return None;
-        }
-    };
-    let folder = tempfile::tempdir().expect("a folder");
-    let data = folder.path().join("data");
-    let theirs = |path: &Path| {
-        if let Some((uid, gid)) = user {
-            std::os::unix::fs::chown(path, Some(uid), Some(gid)).expect("ours");
-        }
-    };
-    let as_user = |command: &mut Command| {
-        theirs(folder.path());
-        if let Some((uid, gid)) = user {
-            command.uid(uid).gid(gid);
-        }
-        command.current_dir("/");
-    };
-    let mut init = Command::new(initdb);
-    init.args(["--auth=trust", "--username=shop", "--no-sync", "-D"])
-        .arg(&data);
-    as_user(&mut init);
-    run(&mut init);
-    let port = free_address().port();
-    let mut server = Command::new(postgres);
-    server.args(["-F", "-h", "127.0.0.1", "-p"]).arg(port.to_string());
-    server.arg("-D").arg(&data).arg("-k").arg(folder.path() as &Path);
-    if let Some(identity) = certificate {
-        // PostgreSQL rejects a key file that other users can read.
-        for (name, from) in [("server.crt", identity.certificate()), ("server.key", identity.key())] {
-            let own = data.join(name);
-            std::fs::copy(from, &own).expect("a copy");
-            std::fs::set_permissions(&own, std::fs::Permissions::from_mode(0o600)).expect("ours");
-            theirs(&own);
-        }
-        let rules = data.join("pg_hba.conf");
-        std::fs::write(&rules, "hostssl all all 127.0.0.1/32 trust\n").expect("ours");
-        server.args(["-c", "ssl=on"]);
-    }
-    as_user(&mut server);
-    let child = quiet(&mut server).spawn().expect("postgres starts");
-    Some((Server { child, _folder: folder }, port))
-}
-
-/// Finds a program on the `PATH` or in Debian's per-version folders.
-fn postgres_program(name: &str) -> Option<PathBuf> {
-    if present(name) {
-        return Some(name.into());
-    }
-    let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?;
-    let mut programs: Vec<PathBuf> = versions
-        .flatten()
-        .map(|version| version.path().join("bin").join(name))
-        .collect();
-    programs.sort();
-    programs.into_iter().rev().find(|program| program.is_file())
-}
-
 fn is_root() -> bool {
-    number_of("-u", "").is_some_and(|uid| uid == 0)
-}
-
-/// Runs `id` for `user`, or for the current user if `user` is empty.
-fn number_of(option: &str, user: &str) -> Option<u32> {
-    let mut command = Command::new("id");
-    command.arg(option);
-    if !user.is_empty() {
-        command.arg(user);
-    }
-    let output = command.stderr(Stdio::null()).output().ok()?;
-    String::from_utf8(output.stdout).ok()?.trim().parse().ok()
+    let output = Command::new("id").arg("-u").output();
+    output.is_ok_and(|output| output.stdout == b"0\n")
 }

@@ -2,32 +2,36 @@
 
 use crate::sales::{assert_sold_out, sell};
 use crate::stage::{PROGRAM, SOON, ask, buy, on_redis, restock, start};
+use flash_sale::arguments::StoreArguments;
 use flash_sale::deployment::Deployment;
 use flash_sale::sale::{Strategy, TICKET};
 use flash_sale::service::Service;
-use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
+use lockkeeper_testkit::{
+    Need, PostgresServer, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, needs, wait_until,
+};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// Sells out under each supported strategy, alternating between both instances.
+/// Sells out with the locks at `url`, and the stock in SQLite.
 async fn sells_each_ticket_once(url: &str) {
     let folder = tempfile::tempdir().expect("a folder");
-    let database = flash_sale::stock::sqlite_url(&folder.path().join("stock.db")).expect("text");
+    let stores = StoreArguments {
+        database: Some(flash_sale::stock::sqlite_url(&folder.path().join("stock.db")).expect("text")),
+        ..on_redis(url)
+    };
+    sells_out(&stores, Deployment::of_url(Some(url))).await;
+}
+
+/// Sells out under each supported strategy, alternating between both instances.
+async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
     let mut instances = Vec::new();
     for _ in 0..2 {
-        instances.push(
-            start(|arguments| {
-                arguments.stores = on_redis(url);
-                arguments.stores.database = Some(database.clone());
-            })
-            .await,
-        );
+        instances.push(start(|arguments| arguments.stores = stores.clone()).await);
     }
     let targets: Vec<_> = instances.iter().map(Service::address).collect();
     for target in &targets {
         assert_eq!(ask(*target, "GET", "/health/ready", None).await.status, 204);
     }
-    let deployment = Deployment::of_url(Some(url));
     let view = ask(targets[0], "GET", "/api/v1/runs/current", None).await.json();
     assert_eq!(view["engine"], deployment.name());
     for strategy in Strategy::ALL {
@@ -55,6 +59,17 @@ async fn one_server() {
             .any(|part| key.contains(part))
     };
     assert!(kept.iter().all(may_stay), "{kept:?}");
+}
+
+#[tokio::test]
+async fn one_postgres_for_both_stock_and_locks() {
+    needs!(Need::Postgres);
+    let server = PostgresServer::start().await;
+    let stores = StoreArguments {
+        database: Some(server.url()),
+        locks: None,
+    };
+    sells_out(&stores, Deployment::Postgres).await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use crate::stage::{Answer, SOON, ask, buy, metrics_of, start_process};
 use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Sale, Stock, sqlite_url};
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper_testkit::{Need, PostgresServer, RedisServer, needs, wait_until};
 
 #[tokio::test]
 async fn the_late_write_of_a_frozen_holder_is_refused() {
@@ -60,8 +60,67 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
     slow.thaw();
     let late = buying.await.expect("no panic");
     let snapshot = stock.read(TICKET).await.expect("an answer").expect("for sale");
-    assert_eq!((snapshot.left, Some(snapshot.fence)), (9, token));
+    assert_eq!((snapshot.left, stock.highest_token(TICKET).await.ok()), (9, token));
     assert_eq!(stock.books(TICKET).await.expect("the books").sold, 1);
+    late
+}
+
+#[tokio::test]
+async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires() {
+    needs!(Need::Postgres);
+    let server = PostgresServer::start().await;
+    // The resumed holder knows from its clock that the lock is lost.
+    let locks = server.url() + "?session-timeout=4s";
+    let late = resume_in_a_transaction(&server, &locks, false).await;
+    late.is_problem(503, "lock-lost");
+}
+
+#[tokio::test]
+async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
+    needs!(Need::Postgres);
+    let server = PostgresServer::start().await;
+    let locks = server.url() + "?session-timeout=10m";
+    let late = resume_in_a_transaction(&server, &locks, true).await;
+    // The keeper watches its entry, and may see the forced unlock before the database's reply arrives.
+    let has_noticed = late.json()["type"] == "/problems/lock-lost";
+    late.is_problem(503, if has_noticed { "lock-lost" } else { "fenced-off" });
+}
+
+#[tokio::test]
+async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
+    needs!(Need::Postgres);
+    let (server, redis) = (PostgresServer::start().await, RedisServer::start());
+    let late = resume_in_a_transaction(&server, &redis.url(), true).await;
+    late.is_problem(503, "fenced-off");
+}
+
+/// Freezes a holder that has read the last ticket, until another instance has sold it. Returns the first's response.
+async fn resume_in_a_transaction(server: &PostgresServer, locks: &str, unlock_by_force: bool) -> Answer {
+    let database = server.url();
+    let patient = ["--lease=10m", "--wait=1m", "--max-hold=10m", "--time-limit=10m"];
+    let shared = [&["--locks", locks, "--database", &database, "--stock=1"], &patient[..]].concat();
+    let (slow, slow_at) = start_process(&[&shared[..], &["--think=3s"]].concat()).await;
+    let (_quick, quick_at) = start_process(&shared).await;
+
+    let buying = tokio::spawn(async move { buy(slow_at, "fenced").await });
+    let open =
+        "SELECT count(*) FROM pg_stat_activity WHERE state = 'idle in transaction' AND query ~ 'select remaining'";
+    server.wait_for_rows(open, &["1"]).await;
+    slow.freeze();
+    if unlock_by_force {
+        let keeper = Keeper::connect(locks).await.expect("a keeper");
+        assert!(keeper.force_unlock("lock:ticket:fenced").await.expect("an answer"));
+    }
+    let bought = tokio::time::timeout(SOON, buy(quick_at, "fenced")).await;
+    let bought = bought.expect("the server ends the frozen transaction");
+    assert_eq!(bought.status, 200, "{bought:?}");
+
+    slow.thaw();
+    let late = buying.await.expect("no panic");
+    let token = bought.json()["token"].to_string();
+    let rows = "SELECT remaining FROM ticket_stock; SELECT token FROM ticket_sale; SELECT token FROM lockkeeper.fence";
+    assert_eq!(server.sql(rows).await, ["0", &token, &token]);
+    assert_eq!(buy(slow_at, "fenced").await.status, 409, "the instance recovers");
     late
 }
 

@@ -6,7 +6,7 @@ use zookeeper_client::{Acls, CreateMode};
 use super::*;
 use crate::console::stage::Console;
 
-on_both_stores!(
+on_both_ensembles!(
     a_single_member_is_a_warning,
     everything_is_tried_and_nothing_is_left,
     #[ignore = "part of ./test --consensus"]
@@ -27,7 +27,7 @@ async fn wait_for_report(url: &str, parts: &[&str]) -> String {
 }
 
 async fn a_single_member_is_a_warning(store: Store) {
-    let url = fresh_url(store).await;
+    let url = fresh_url(SessionStore::Consensus(store)).await;
     let report = expect(80, &url, "doctor");
     for part in [
         "1 voting member, session timeout 30s",

@@ -8,13 +8,16 @@ use crate::console::stage::Console;
 use crate::console::unlock::{send, unlock_request};
 use crate::console::watching::{next, watching};
 
-on_both_stores!(
+on_all_stores!(
     a_lock_is_watched_and_unlocked_in_the_console,
     the_health_probe_follows_the_server
 );
 
-async fn a_lock_is_watched_and_unlocked_in_the_console(store: Store) {
-    let url = fresh_url(store).await.replace("://", "://app:canary@");
+async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
+    let url = match store {
+        SessionStore::Consensus(_) => fresh_url(store).await.replace("://", "://app:canary@"),
+        SessionStore::Postgres => fresh_url(store).await.replace('@', ":canary@") + "&password=canary",
+    };
     let mut watch = watching(&url, &["--json"]);
     let console = Console::at(&url, &[], &[]).await;
     let holder = holding(&url, "run --lease 6s job").await;
@@ -28,7 +31,10 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: Store) {
         "held_locks{pattern=\"*\"} 1",
     );
     let settings = console.request("GET", "/api/session", &[("sec-fetch-site", "same-origin")], None);
-    assert_eq!(settings.json()["server"], url.replace(":canary", ""));
+    assert_eq!(
+        settings.json()["server"],
+        url.replace(":canary", "").replace("&password=canary", "")
+    );
 
     let request = unlock_request(&console, "job").await;
     assert_eq!(send(&console, &console.open(), &request, |_| {}).json()["freed"], true);
@@ -36,15 +42,9 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: Store) {
     assert_eq!(exit_code(holder).await, Some(79));
 }
 
-async fn the_health_probe_follows_the_server(store: Store) {
-    let ensemble = Ensemble::shared(store).await;
-    let relay = ensemble.relay(0);
-    let console = Console::at(
-        &(ensemble.url_of(&[relay.address()]) + &ensemble.fresh_root()),
-        &[],
-        &[],
-    )
-    .await;
+async fn the_health_probe_follows_the_server(store: SessionStore) {
+    let (url, relay) = relayed_url(store).await;
+    let console = Console::at(&url, &[], &[]).await;
     let status = || console.request("GET", "/health", &[], None).status;
     wait_until("the probe succeeds", TIMEOUT, async || status() == 200).await;
     relay.hold();

@@ -1,35 +1,77 @@
-//! The program on real etcd and ZooKeeper servers.
+//! The program on the stores with sessions: real etcd, ZooKeeper and PostgreSQL servers.
 
-use lockkeeper_testkit::{Ensemble, Process, Store};
+use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, Store};
 use serde_json::Value;
 
 use crate::console::stage::{TIMEOUT, lockkeeper, run, text};
 
-/// Runs each named case on both stores. Attributes apply to ZooKeeper, whose servers are slow to start.
-macro_rules! on_both_stores {
+/// Defines a test that runs a case of the parent module.
+macro_rules! store_test {
+    ($(#[$attribute:meta])* $name:ident, $need:expr, $case:ident, $store:expr) => {
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        $(#[$attribute])*
+        async fn $name() {
+            lockkeeper_testkit::needs!($need);
+            super::$case($store).await;
+        }
+    };
+}
+
+/// Runs each named case on etcd and ZooKeeper. Attributes apply to ZooKeeper, whose servers are slow to start.
+macro_rules! on_both_ensembles {
     ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {$(
         mod $case {
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn etcd() {
-                lockkeeper_testkit::needs!(super::Store::Etcd);
-                super::$case(super::Store::Etcd).await;
-            }
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            $(#[$attribute])*
-            async fn zookeeper() {
-                lockkeeper_testkit::needs!(super::Store::ZooKeeper);
-                super::$case(super::Store::ZooKeeper).await;
-            }
+            use super::Store::{Etcd, ZooKeeper};
+            store_test!(etcd, Etcd, $case, Etcd);
+            store_test!($(#[$attribute])* zookeeper, ZooKeeper, $case, ZooKeeper);
+        }
+    )*};
+}
+
+/// Runs each named case on each [`SessionStore`].
+macro_rules! on_all_stores {
+    ($($case:ident),* $(,)?) => {$(
+        mod $case {
+            use super::SessionStore::{Consensus, Postgres};
+            use super::Store::{Etcd, ZooKeeper};
+            store_test!(etcd, Etcd, $case, Consensus(Etcd));
+            store_test!(zookeeper, ZooKeeper, $case, Consensus(ZooKeeper));
+            store_test!(postgres, lockkeeper_testkit::Need::Postgres, $case, Postgres);
         }
     )*};
 }
 
 mod doctor;
 mod inspecting;
+mod postgres;
 mod running;
 
-async fn fresh_url(store: Store) -> String {
-    Ensemble::shared(store).await.fresh_url()
+#[derive(Clone, Copy)]
+enum SessionStore {
+    Consensus(Store),
+    Postgres,
+}
+
+/// A URL on the shared server, whose names no other test uses.
+async fn fresh_url(store: SessionStore) -> String {
+    match store {
+        SessionStore::Consensus(store) => Ensemble::shared(store).await.fresh_url(),
+        SessionStore::Postgres => PostgresServer::shared().await.fresh_url(),
+    }
+}
+
+/// Like [`fresh_url`], through a relay.
+async fn relayed_url(store: SessionStore) -> (String, Relay) {
+    let server = match store {
+        SessionStore::Consensus(store) => Ensemble::shared(store).await.address(0),
+        SessionStore::Postgres => PostgresServer::shared().await.address(),
+    };
+    let (url, relay) = (fresh_url(store).await, Relay::start(server));
+    (url.replace(&server.to_string(), &relay.address().to_string()), relay)
+}
+
+fn with_parameter(url: &str, parameter: &str) -> String {
+    format!("{url}{}{parameter}", if url.contains('?') { '&' } else { '?' })
 }
 
 /// Runs a command line, checks its exit code, and returns all its output.

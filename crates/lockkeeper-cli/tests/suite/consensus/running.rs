@@ -9,7 +9,7 @@ use super::*;
 use crate::console::stage::Console;
 use crate::console::watching::{next, watching};
 
-on_both_stores!(
+on_all_stores!(
     every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked,
     unlocking_a_writer_spares_the_readers_that_waited,
     a_killed_leader_is_replaced_after_its_lease,
@@ -18,7 +18,7 @@ on_both_stores!(
     a_period_counts_if_the_command_started_however_it_ends,
 );
 
-async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: Store) {
+async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: SessionStore) {
     let url = fresh_url(store).await;
     for (name, first, second) in [
         ("a/b", "--as mutex", "--as fair"),
@@ -42,7 +42,7 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
     assert_contains(&expect(64, &url, "run --layout plain job -- true"), "Redis");
 }
 
-async fn unlocking_a_writer_spares_the_readers_that_waited(store: Store) {
+async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) {
     let url = fresh_url(store).await;
     let _writer = holding(&url, "run --as write prices").await;
     let mut reader = start(&url, "run --as read prices");
@@ -57,9 +57,9 @@ async fn unlocking_a_writer_spares_the_readers_that_waited(store: Store) {
     assert_eq!(exit_code(reader).await, Some(0));
 }
 
-async fn a_killed_leader_is_replaced_after_its_lease(store: Store) {
+async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     let url = fresh_url(store).await;
-    let mut lasting = holding(&format!("{url}?session-timeout=10m"), "run --lease 3s lasting").await;
+    let mut lasting = holding(&with_parameter(&url, "session-timeout=10m"), "run --lease 3s lasting").await;
     lasting.kill().unwrap();
     let mut leader = start(&url, "elect --lease 4s --candidate first chief");
     let term = token(&mut leader).await;
@@ -83,19 +83,14 @@ async fn a_killed_leader_is_replaced_after_its_lease(store: Store) {
     assert_eq!(exit_code(standby).await, Some(0));
 }
 
-async fn the_command_is_stopped_when_the_server_goes_silent(store: Store) {
-    let ensemble = Ensemble::shared(store).await;
-    let relay = ensemble.relay(0);
-    let holder = holding(
-        &(ensemble.url_of(&[relay.address()]) + &ensemble.fresh_root()),
-        "run --lease 3s job",
-    )
-    .await;
+async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore) {
+    let (url, relay) = relayed_url(store).await;
+    let holder = holding(&url, "run --lease 3s job").await;
     relay.hold();
     assert_eq!(exit_code(holder).await, Some(79));
 }
 
-async fn a_period_counts_if_the_command_started_however_it_ends(store: Store) {
+async fn a_period_counts_if_the_command_started_however_it_ends(store: SessionStore) {
     let url = fresh_url(store).await;
     expect(127, &url, "run --at-least 1h job -- no-such-command-anywhere");
     assert_eq!(show(&url, "job")["state"], "free");
@@ -106,14 +101,24 @@ async fn a_period_counts_if_the_command_started_however_it_ends(store: Store) {
     expect(75, &url, "run --at-least 1h job -- true");
 }
 
-async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: Store) {
+async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: SessionStore) {
+    let SessionStore::Consensus(store) = store else {
+        let server = PostgresServer::start().await;
+        let sessions = async || server.sql("SELECT id FROM lockkeeper.session").await.len();
+        return ends_orderly(&server.url(), 81, sessions).await;
+    };
     let ensemble = Ensemble::start(store, 1).await;
-    let url = ensemble.url() + "?session-timeout=10m";
     let sessions = async || match store {
         // One line is the heading, and one lease is the cooldown's.
         Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
         Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
     };
+    ends_orderly(&ensemble.url(), 80, sessions).await;
+}
+
+/// `verdict` is the doctor's exit code for the test server, which is alone or does not sync.
+async fn ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize) {
+    let url = with_parameter(url, "session-timeout=10m");
     let job = "run --at-least 1h job -- true";
     for line in [
         job,
@@ -125,7 +130,7 @@ async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: Store) {
         expect(0, &url, line);
     }
     expect(75, &url, job);
-    expect(80, &url, "doctor");
+    expect(verdict, &url, "doctor");
     let mut watch = watching(&url, &["--json"]);
     assert_eq!(next(&mut watch).await.1["state"], "cooldown");
     for process in [watch, Console::at(&url, &[], &[]).await.process] {

@@ -1,0 +1,97 @@
+//! What only PostgreSQL has: roles, the schema, a pooler and standbys.
+
+use lockkeeper_testkit::{Need, PgBouncer, Replication, needs};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
+    needs!(Need::Postgres);
+    let server = PostgresServer::start().await;
+    server.sql("CREATE ROLE app LOGIN").await;
+    let base = server.url().replace("postgres@", "app@");
+    for (url, name) in [(base.clone(), "lockkeeper"), (base + "?schema=order", "order")] {
+        let (job, advice) = ("run job -- true", format!("`lockkeeper schema {name}`"));
+        let refusal = expect(1, &url, job);
+        assert_contains(&refusal, "permission denied for database");
+        assert_contains(&refusal, &advice);
+        assert_contains(&expect(81, &url, "doctor"), "[missing-rights]");
+
+        let statement = expect(0, &url, &format!("schema {name}"));
+        server.sql(&statement).await;
+        let grants = statement.lines().find(|line| line.starts_with("-- GRANT")).unwrap();
+        assert_contains(&expect(1, &url, job), &grants[3..]);
+        server.sql(&grants[3..]).await;
+
+        let holder = holding(&url, "run job").await;
+        assert_contains(&expect(0, &url, "ls"), &format!("(pid {})", holder.pid()));
+        assert_contains(&expect(0, &url, "unlock --force job"), "freed");
+        expect(0, &url, job);
+        let report = text(&run(&url, &["doctor"]).stdout);
+        for part in ["[missing-rights]", "[no-fence]", "forbidden", "fails"] {
+            assert!(!report.contains(part), "{report}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_is_used_but_neither_printed_nor_inherited() {
+    needs!(Need::Postgres);
+    let rules = "host all all 127.0.0.1/32 scram-sha-256";
+    let server = PostgresServer::builder().access_rules(rules).start().await;
+    server.sql("ALTER ROLE postgres PASSWORD 'canary'").await;
+    assert_contains(&expect(1, &server.url(), "ls"), "password");
+    for url in [server.url().replace('@', ":canary@"), server.url() + "?password=canary"] {
+        // The command prints the program's arguments, and its own environment.
+        let script = "cat /proc/$PPID/cmdline; env";
+        let output = run(
+            "",
+            &["run", "--verbose", "--url", &url, "job", "--", "sh", "-c", script],
+        );
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.success() && printed.contains("--verbose"), "{printed}");
+        let wrong = url.replace("canary", "canary2");
+        let refusals = expect(1, &wrong, "ls") + &expect(1, &wrong, "doctor");
+        assert_contains(&refusals, "password authentication failed");
+        let all = printed + &refusals + &expect(81, &url, "doctor --json");
+        assert!(!all.contains("canary"), "{all}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
+    needs!(Need::Postgres);
+    let server = PostgresServer::builder().setting("fsync", "on").start().await;
+    let report: Value = serde_json::from_str(&expect(0, &server.url(), "doctor --json")).unwrap();
+    let found = &report["servers"][0];
+    assert_eq!(found["guarantee"]["deployment"], "one PostgreSQL server", "{report:#}");
+    let trials = found["trials"].as_array().unwrap().iter();
+    let others = trials.filter(|trial| trial["verdict"] != "works" && trial["verdict"] != "slow");
+    let others = Vec::from_iter(others.map(|trial| &trial["what"]));
+    assert_eq!(
+        others,
+        ["plain mutex", "fenced mutex", "counting semaphore"],
+        "{report:#}"
+    );
+    let rows = "SELECT name FROM lockkeeper.entry UNION ALL SELECT name FROM lockkeeper.record";
+    assert_eq!(server.sql(rows).await, [""; 0]);
+
+    let standby = server.start_standby(Replication::Asynchronous).await;
+    let url = PostgresServer::url_of(&[standby.address(), server.address()]);
+    assert_contains(&expect(80, &url, "doctor"), "[asynchronous-standby]");
+    expect(0, &url, "run job -- true");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
+    needs!(Need::PgBouncer);
+    let url = PgBouncer::shared().await.fresh_url();
+    let mut holder = start(&url, "run job");
+    let first = token(&mut holder).await;
+    let mut waiter = start(&url, "run job");
+    let is_waiting = async || show(&url, "job")["waiters"].is_array();
+    lockkeeper_testkit::wait_until("the second command waits", TIMEOUT, is_waiting).await;
+    holder.close_input();
+    assert!(token(&mut waiter).await > first);
+    assert_contains(&text(&run(&url, &["doctor"]).stdout), "[pooler]");
+}
