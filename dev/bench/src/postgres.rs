@@ -18,7 +18,7 @@ pub(crate) const LEASE_TABLE: &str =
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The statements that acquire a name for the first time, acquire it again, and release it. Each yields a row on success.
+/// The statements that first acquire a name, acquire it again, and release it. Each yields a row on success.
 type Statements = [&'static str; 3];
 
 const ADVISORY: Statements = [
