@@ -17,8 +17,9 @@ super::on_every_store!(
     fair_waiters_do_not_each_read_the_queue,
     readers_do_not_each_read_the_queue,
     multi_mutexes_do_not_each_read_the_queue,
+    a_long_queue_keeps_its_order_when_the_connection_breaks;
+    consensus:
     permits_do_not_each_read_all_others,
-    a_long_queue_keeps_its_order_when_the_connection_breaks,
 );
 
 const CALLERS: usize = 300;
@@ -149,8 +150,8 @@ async fn multi_mutexes_do_not_each_read_the_queue(store: SessionStore) {
     assert_cheap(&site);
 }
 
-async fn permits_do_not_each_read_all_others(store: SessionStore) {
-    let (site, keeper, _other) = two_keepers(store, "").await;
+async fn permits_do_not_each_read_all_others(store: Store) {
+    let (site, keeper, _other) = two_keepers(store.into(), "").await;
     let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
     let mut permits = Vec::new();
     for _ in 0..CALLERS {

@@ -12,7 +12,7 @@ use crate::fixture::clock::SteeredClock;
 use crate::fixture::{SessionStore, Site, ms, soon};
 
 super::on_every_store!(
-    one_entry_serves_64_callers_and_then_another_process,
+    one_entry_serves_a_block_of_callers_and_then_another_process,
     the_budget_ends_by_time,
     each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant,
     a_forced_unlock_ends_the_run,
@@ -46,14 +46,15 @@ async fn begin_run(mutex: &Mutex, waiting: usize) -> (MutexGuard, Vec<Locking<'_
     (soon("the first of the run", queue.remove(0)).await.unwrap(), queue)
 }
 
-async fn one_entry_serves_64_callers_and_then_another_process(store: SessionStore) {
+async fn one_entry_serves_a_block_of_callers_and_then_another_process(store: SessionStore) {
     let site = Site::on(store).await;
     let ((keeper, _clock), other) = tokio::join!(stopped_keeper(&site), site.keeper());
     let mutex = keeper.mutex(NAME);
-    let (mut guard, mut queue) = begin_run(&mutex, 64).await;
+    let block = if store == SessionStore::Postgres { 1_024 } else { 64 };
+    let (mut guard, mut queue) = begin_run(&mutex, usize::try_from(block).unwrap()).await;
     let (outsider, first) = (enqueue(&other, NAME).await, guard.token().get());
     assert!(first % 64 == 0 || store == SessionStore::Postgres);
-    for turn in 1..64 {
+    for turn in 1..block {
         assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
         guard = queue.remove(0).await.unwrap();
         assert_eq!(guard.token().get(), first + turn);
@@ -61,7 +62,7 @@ async fn one_entry_serves_64_callers_and_then_another_process(store: SessionStor
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let outsider = soon("the other process", outsider).await.unwrap().unwrap();
     let token = outsider.token();
-    assert!(token.get() >= first + 64);
+    assert!(token.get() >= first + block);
     drop(outsider);
     assert!(soon("the next run", queue.remove(0)).await.unwrap().token() > token);
 }

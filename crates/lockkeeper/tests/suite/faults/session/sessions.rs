@@ -15,10 +15,10 @@ super::on_every_store!(
     #[ignore = "waits for a long time limit"]
     a_silent_server_is_no_busy_lock,
     an_outage_is_reported_with_the_address_and_the_name,
-    a_waiter_that_is_no_longer_polled_leaves_the_queue,
     a_waiting_mutex_respects_the_cooldown_of_a_job,
     a_forced_unlock_needs_the_right_name;
     consensus:
+    a_waiter_that_is_no_longer_polled_leaves_the_queue,
     a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
     an_unlock_during_an_outage_reports_no_loss,
 );
@@ -124,8 +124,9 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore
     assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }
 
-async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: SessionStore) {
-    let (holder, keeper, relay) = direct_and_relayed(store, "4s").await;
+/// On PostgreSQL a watch outlives its connection.
+async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {
+    let (holder, keeper, relay) = direct_and_relayed(store.into(), "4s").await;
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a");
     let mut stalled = Box::pin(mutex.lock());

@@ -42,7 +42,7 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
 
     assert_eq!(other.force_unlock("mutex").await, Ok(true));
     crash().await;
-    assert!(!is_busy(&keeper, "mutex").await);
+    assert!(!is_busy(&other, "mutex").await);
 
     assert_eq!(keeper.latch("latch").try_set_count(3).await, Ok(true));
     crash().await;

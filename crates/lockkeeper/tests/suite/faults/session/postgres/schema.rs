@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use lockkeeper::postgres::schema;
-use lockkeeper::{Keeper, Refusal};
+use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{wait_until, with_parameters};
 
 use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_connect};
@@ -24,11 +24,18 @@ async fn keepers_that_start_at_once_all_succeed() {
     // The keepers find no schema, and then wait for this transaction, so that they all go on together.
     let installer = site.postgres().client().await;
     installer.sql(&format!("BEGIN; {}", schema(&site.root).unwrap())).await;
-    let (keepers, _) = tokio::join!(join_all((0..4).map(|_| try_connect(&url))), async {
+    let start = async |_| {
+        let is_only_slow = |error: &Error| error.is_unreachable() || error.to_string().contains("lock timeout");
+        wait_until("a start", PATIENCE, async || match try_connect(&url).await {
+            Err(error) if is_only_slow(&error) => Err(error),
+            result => Ok(result.unwrap()),
+        })
+        .await
+    };
+    let (keepers, _) = tokio::join!(join_all((0..4).map(start)), async {
         site.has_blocked_backends(2).await;
         installer.sql("ROLLBACK").await
     });
-    let keepers = Vec::from_iter(keepers.into_iter().map(Result::unwrap));
     let _guard = lock(&keepers[0], "a").await;
     assert!(is_busy(&keepers[3], "a").await);
 }

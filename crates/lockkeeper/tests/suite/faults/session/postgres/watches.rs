@@ -59,22 +59,23 @@ async fn a_notification_grants_the_lock_without_a_request() {
 /// A notification locks the whole server until its commit ends. From LFDT-Panurus/panurus#1934.
 async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let site = site().await;
-    let options = format!("options=-csearch_path%3D{},pg_catalog", site.root);
-    let url = with_parameters(&site.url(), &options);
-    let operator = quiet(&url).await;
-    site.sql(
-        "CREATE TABLE lockkeeper.sent (channel text, flush text);
-        CREATE FUNCTION lockkeeper.pg_notify(text, text) RETURNS void LANGUAGE sql AS $$
-            INSERT INTO lockkeeper.sent SELECT $1, current_setting('synchronous_commit') WHERE $2 <> '';
+    // The keepers find this function before the built-in one.
+    let spy = format!("{}_spy", site.root);
+    site.sql(&format!(
+        "CREATE SCHEMA {spy};
+        CREATE TABLE {spy}.sent (channel text, flush text);
+        CREATE FUNCTION {spy}.pg_notify(text, text) RETURNS void LANGUAGE sql AS $$
+            INSERT INTO {spy}.sent SELECT $1, current_setting('synchronous_commit') WHERE $2 <> '';
             SELECT pg_catalog.pg_notify($1, $2)
-        $$",
-    )
+        $$"
+    ))
     .await;
-    let (next, last) = (quiet(&url).await, quiet(&url).await);
+    let url = with_parameters(&site.url(), &format!("options=-csearch_path%3D{spy},pg_catalog"));
+    let (operator, next, last) = (quiet(&url).await, quiet(&url).await, quiet(&url).await);
     for _ in 0..3 {
         lock(&next, "a").await.unlock().await.unwrap();
     }
-    assert_eq!(site.sql("TABLE lockkeeper.sent").await, [""; 0]);
+    assert_eq!(site.sql(&format!("TABLE {spy}.sent")).await, [""; 0]);
 
     let _guard = lock(&operator, "a").await;
     let (first, _second) = (enqueue(&next, "a").await, enqueue(&last, "a").await);
@@ -83,8 +84,8 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     assert_eq!(last.force_unlock_holder("a", &holder).await, Ok(true));
     let _granted = first.await.unwrap().unwrap();
     let sent =
-        "SELECT channel = 'lockkeeper_' || session, flush FROM lockkeeper.sent, lockkeeper.exclusive_holder('a')";
-    assert_eq!(site.sql(sent).await, ["t|off"]);
+        format!("SELECT channel = 'lockkeeper_' || session, flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')");
+    assert_eq!(site.sql(&sent).await, ["t|off"]);
 }
 
 /// Any role may notify, and may see the channel in `pg_stat_activity`. It cannot know the owner id.
