@@ -85,7 +85,7 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     primary
         .wait_for_rows(&format!("SELECT count(*) > 0 {WAITING}"), &["t"])
         .await;
-    guard.unlock().await.unwrap();
+    soon("the release", guard.unlock()).await.unwrap();
     let guard = soon("the hand-off", waiter).await.unwrap().unwrap();
     assert!(!latecomer.is_finished());
 
