@@ -39,7 +39,8 @@
 //! [`Keeper`] is the client and creates all objects:
 //!
 //! - For mutual exclusion: [`Mutex`] (also [fair](Keeper::fair_mutex), [fenced](Keeper::fenced_mutex) or
-//!   [spinning](Keeper::spin_mutex)), [`MultiMutex`] and [`RwLock`].
+//!   [spinning](Keeper::spin_mutex)) and [`RwLock`].
+//! - For several locks: [`MultiLock`] acquires all of them, and [`AnyMutex`] any one that is free.
 //! - To limit concurrency: [`Semaphore`] and [`CountingSemaphore`].
 //! - To wait for other processes: [`CountDownLatch`] and [`Barrier`].
 //! - To pick one process for a task: [`Election`] and [`JobLock`].

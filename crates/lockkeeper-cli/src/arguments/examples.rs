@@ -10,6 +10,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("In every machine's crontab: one runs the job, the others exit silently", "run --at-least 5m --busy-code 0 --quiet hourly -- ./job"),
     ("In CI: one deployment at a time, in arrival order", "run --as fair --wait 20m --verbose deploy -- ./deploy"),
     ("At most three backups at once", "run --as permit --permits 3 backups -- ./backup"),
+    ("On whichever GPU is free; its name is in LOCKKEEPER_NAME", "run --any gpu:0 gpu:1 -- ./train"),
     ("With a lock that survives the loss of a server", "run --url etcd://one,two,three migration -- ./migrate"),
     ("Run a service on one machine, with the others on standby", "elect scheduler -- ./serve"),
     ("Exit after one term, and leave the restart to the service manager", "elect --once --lease 10s scheduler -- ./serve"),

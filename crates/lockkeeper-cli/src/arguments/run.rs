@@ -50,10 +50,11 @@ to lockkeeper are forwarded to that group. COMMAND gets these environment variab
 Both times are taken when COMMAND starts. Later renewals extend the deadline.
 
 With several NAMEs, the variables are numbered: LOCKKEEPER_NAME_1, LOCKKEEPER_TOKEN_1, LOCKKEEPER_OWNER_1, \
-LOCKKEEPER_NAME_2 and so on. Either COMMAND runs with all the locks, or it does not run and none stays held. With --as \
-mutex, lockkeeper holds no lock while it waits. With other kinds and with --layout plain, it acquires the locks in \
-sorted order to avoid deadlocks, and holds the earlier ones while it waits for the next. If one lock is lost, all \
-count as lost.
+LOCKKEEPER_NAME_2 and so on. Either COMMAND runs with all the locks, or it does not run and none stays held. While one \
+lock is busy, lockkeeper keeps the others for two seconds at most, so the order of the NAMEs does not matter. If one \
+lock is lost, all count as lost.
+
+With --any, lockkeeper acquires only one of the NAMEs, whichever is free, and LOCKKEEPER_NAME says which.
 
 If the lock is lost, COMMAND's group gets SIGTERM, and SIGKILL before the key can expire on the server. If the key \
 is already gone, as after unlock --force, SIGKILL follows at once. If lockkeeper is killed or stalls for too long, a \
@@ -121,6 +122,10 @@ pub struct RunArguments {
     /// How the lock is stored on Redis
     #[arg(long, value_enum, default_value = "redisson")]
     pub layout: Layout,
+
+    /// Acquire whichever one of the NAMEs is free, instead of all
+    #[arg(long)]
+    pub any: bool,
 
     /// The lock's name; with several names, all locks are acquired or none
     #[arg(value_name = "NAME", required_unless_present = "named", num_args = 1..)]

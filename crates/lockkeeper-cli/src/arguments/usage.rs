@@ -88,16 +88,11 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
             return Err("--layout plain requires --as mutex");
         }
     }
-    if run.distinct_names().len() > 1 {
-        if run.at_least.is_some() {
-            return Err("--at-least supports only one NAME");
-        }
-        if run.work.fixed && (run.kind != Kind::Mutex || run.layout != Layout::Redisson) {
-            return Err(
-                "these locks are acquired one by one, so a fixed lease could expire while lockkeeper waits for the \
-                 next NAME; leave --fixed out, or use --as mutex with --layout redisson",
-            );
-        }
+    if run.any && (run.kind != Kind::Mutex || run.layout != Layout::Redisson || run.at_least.is_some()) {
+        return Err("--any chooses among ordinary mutexes; leave out --as, --layout and --at-least");
+    }
+    if run.at_least.is_some() && run.distinct_names().len() > 1 {
+        return Err("--at-least supports only one NAME");
     }
     if run.permits.is_some() && run.kind != Kind::Permit {
         return Err("--permits requires --as permit");
@@ -247,8 +242,9 @@ mod tests {
             "run --as fair --at-least 5m n -- true",
             "run --permits 3 n -- true",
             "run --at-least 5m a b -- true",
-            "run --fixed --as fair a b -- true",
-            "run --fixed --layout plain a b -- true",
+            "run --any --as fair a b -- true",
+            "run --any --layout plain a b -- true",
+            "run --any --at-least 5m a -- true",
             "run --as permit --permits 0 n -- true",
             "run --as permit --permits 2147483648 n -- true",
             "run --busy-code 256 n -- true",

@@ -1,10 +1,10 @@
 //! Acquires and releases any kind of lock through one interface, for `run` and `elect`.
 
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkeeper::{Effect, Error, HoldHandle, Keeper, Unlocked};
+use lockkeeper::{Effect, Error, HoldHandle, Keeper, MultiLock, MultiLockGuard, MutexGuard, Token, Unlocked};
 
 use super::contention::{AcquireError, NO_PERMITS, confirm_server, explain, with_reports};
 use super::print_error;
@@ -14,7 +14,7 @@ use crate::supervisor::HeldName;
 
 /// The acquired locks.
 pub(super) struct Acquired {
-    pub(super) handles: Vec<HoldHandle>,
+    pub(super) handle: HoldHandle,
     /// In the order of the request.
     pub(super) names: Vec<HeldName>,
     /// Releases the locks. The argument is whether the command ran: if not, a job lock revokes its period.
@@ -24,11 +24,44 @@ pub(super) struct Acquired {
 type Release = Box<dyn FnOnce(bool) -> ReleaseFuture>;
 type ReleaseFuture = Pin<Box<dyn Future<Output = Result<Unlocked, Error>>>>;
 
+impl Acquired {
+    fn of_one(guard: MutexGuard) -> Self {
+        Self {
+            handle: guard.handle(),
+            names: vec![held_name((guard.name(), guard.token()), guard.owner())],
+            release: Box::new(move |ran| {
+                if ran {
+                    Box::pin(guard.unlock())
+                } else {
+                    Box::pin(guard.abandon())
+                }
+            }),
+        }
+    }
+
+    fn of_all(guard: MultiLockGuard) -> Self {
+        let names = guard.tokens().zip(guard.owners());
+        Self {
+            handle: guard.handle(),
+            names: names.map(|(name, owner)| held_name(name, owner)).collect(),
+            release: Box::new(move |_| Box::pin(guard.unlock())),
+        }
+    }
+}
+
+fn held_name((name, token): (&str, Token), owner: &str) -> HeldName {
+    HeldName {
+        name: name.to_owned(),
+        owner: owner.to_owned(),
+        token: Some(token.get()).filter(|token| *token > 0),
+    }
+}
+
 /// Applies the options that all kinds of handle share.
 macro_rules! with_settings {
-    ($handle:expr, $request:expr, $wait:expr) => {{
+    ($handle:expr, $request:expr) => {{
         let mut handle = $handle.lease($request.lease);
-        if let Some(wait) = $wait {
+        if let Some(wait) = $request.wait {
             handle = handle.wait(wait);
         }
         if let Some(max_hold) = $request.max_hold {
@@ -38,33 +71,10 @@ macro_rules! with_settings {
     }};
 }
 
-/// Converts a guard into a `Acquired`. The optional closure releases the guard.
-macro_rules! acquired {
-    ($names:expr, $acquired:expr, |$guard:ident, $ran:ident| $end:expr) => {{
-        let $guard = $acquired;
-        let handle = $guard.handle();
-        let held = |name: &String| HeldName {
-            name: name.clone(),
-            owner: $guard.owner().to_owned(),
-            token: Some(handle.token_of(name).unwrap_or(handle.token()).get()).filter(|token| *token > 0),
-        };
-        Some(Acquired {
-            names: $names.iter().map(held).collect(),
-            handles: vec![handle],
-            release: Box::new(move |$ran| Box::pin(async move { $end })),
-        })
-    }};
-    ($names:expr, $acquired:expr) => {
-        acquired!($names, $acquired, |guard, _ran| guard.unlock().await)
-    };
-}
-
 /// How far a library call may overrun its own timeout, as on a busy machine, before the server counts as unreachable.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
 
-/// Acquires all requested locks or none.
-///
-/// If one of several locks fails, those already acquired are released in the background.
+/// Acquires what the request asks for, or explains why that failed.
 pub(super) async fn acquire(
     keeper: &Keeper,
     request: &LockRequest,
@@ -73,7 +83,7 @@ pub(super) async fn acquire(
     // Most calls enforce the wait themselves. This timeout also limits a single attempt to about one reply.
     let acquisition = with_deadline(
         deadline.map(|deadline| deadline + MAX_OVERRUN),
-        acquire_all(keeper, request),
+        with_reports(keeper, request, Box::pin(acquire_locks(keeper, request))),
     );
     let confirmation = Box::pin(confirm_server(keeper, request, deadline)).shared();
     let acquired = tokio::select! {
@@ -97,109 +107,45 @@ async fn has_no_permits(keeper: &Keeper, name: &str) -> bool {
 }
 
 /// Returns `None` if a job lock is held or in cooldown.
-async fn acquire_all(keeper: &Keeper, request: &LockRequest) -> Result<Option<Acquired>, Error> {
-    if !request.is_multi_mutex() {
-        return acquire_in_order(keeper, request).await;
-    }
-    let several = with_settings!(keeper.multi_mutex(&request.names), request, request.wait);
-    let guard = with_reports(keeper, &request.names, request, several.lock()).await?;
-    Ok(acquired!(request.names, guard))
-}
-
-/// Acquires the locks in sorted order, to avoid deadlocks. On failure, dropping the earlier ones releases them.
-async fn acquire_in_order(keeper: &Keeper, request: &LockRequest) -> Result<Option<Acquired>, Error> {
-    let started = Instant::now();
-    // One slot per name, in the order of the request.
-    let mut slots: Vec<_> = request.names.iter().map(|name| (name, None)).collect();
-    while let Some((name, slot)) = slots
-        .iter_mut()
-        .filter(|(_, slot)| slot.is_none())
-        .min_by_key(|(name, _)| *name)
-    {
-        let left = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
-        let acquisition = Box::pin(acquire_one(keeper, name, request, left));
-        *slot = with_reports(keeper, std::slice::from_ref(*name), request, acquisition).await?;
-        if slot.is_none() {
-            return Ok(None);
-        }
-    }
-    let (mut handles, mut names, mut parts) = (Vec::new(), Vec::new(), Vec::new());
-    for one in slots.into_iter().filter_map(|(_, slot)| slot) {
-        handles.extend(one.handles);
-        names.extend(one.names);
-        parts.push(one.release);
-    }
-    Ok(Some(Acquired {
-        handles,
-        names,
-        release: Box::new(move |ran| Box::pin(release_all(parts, ran))),
-    }))
-}
-
-/// Releases all locks, even after an error, and returns the first error.
-async fn release_all(parts: Vec<Release>, ran: bool) -> Result<Unlocked, Error> {
-    let mut outcome = Ok(Unlocked::Freed);
-    for release in parts.into_iter().rev() {
-        let released = release(ran).await;
-        if outcome.is_ok() {
-            outcome = released;
-        }
-    }
-    outcome
-}
-
-async fn acquire_one(
-    keeper: &Keeper,
-    name: &str,
-    request: &LockRequest,
-    wait: Option<Duration>,
-) -> Result<Option<Acquired>, Error> {
-    let names = [name.to_owned()];
-    Ok(match &request.lock_type {
-        LockType::Mutex(layout) => {
-            let mutex = with_settings!(keeper.mutex(name), request, wait).layout(*layout);
-            acquired!(names, mutex.lock().await?)
-        }
-        LockType::Fair => acquired!(
-            names,
-            with_settings!(keeper.fair_mutex(name), request, wait).lock().await?
-        ),
-        LockType::Read => acquired!(names, with_settings!(keeper.rwlock(name), request, wait).read().await?),
-        LockType::Write => acquired!(names, with_settings!(keeper.rwlock(name), request, wait).write().await?),
-        LockType::Permit(permits) => {
-            let mut semaphore = with_settings!(keeper.semaphore(name), request, wait);
-            match permits {
-                Some(permits) => semaphore = semaphore.permits(*permits),
-                None if wait != Some(Duration::ZERO) && has_no_permits(keeper, name).await => {
+async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<Acquired>, Error> {
+    let (names, first) = (&request.names, &request.names[0]);
+    let all = |add: &dyn Fn(MultiLock, &String) -> MultiLock| names.iter().fold(MultiLock::new(), add);
+    let all = match &request.lock_type {
+        LockType::Mutex(layout) => all(&|set, name| set.mutex(keeper.mutex(name).layout(*layout))),
+        LockType::Fair => all(&|set, name| set.mutex(keeper.fair_mutex(name))),
+        LockType::Read => all(&|set, name| set.read(keeper.rwlock(name))),
+        LockType::Write => all(&|set, name| set.write(keeper.rwlock(name))),
+        LockType::Permit(Some(total)) => all(&|set, name| set.permit(keeper.semaphore(name).permits(*total))),
+        LockType::Permit(None) => {
+            for name in names {
+                if !request.is_single_attempt() && has_no_permits(keeper, name).await {
                     print_error(format_args!("waiting for \"{name}\": {NO_PERMITS}"));
                 }
-                None => {}
             }
-            acquired!(names, semaphore.acquire().await?)
+            all(&|set, name| set.permit(keeper.semaphore(name)))
+        }
+        LockType::AnyMutex => {
+            let guard = with_settings!(keeper.any_mutex(names), request).lock().await?;
+            return Ok(Some(Acquired::of_one(guard)));
         }
         LockType::JobLock { layout, at_least } => {
-            let job_lock = with_settings!(keeper.job_lock(name), request, wait);
-            match job_lock.layout(*layout).at_least(*at_least).try_start().await? {
-                None => None,
-                Some(guard) => acquired!(names, guard, |guard, ran| if ran {
-                    guard.unlock().await
-                } else {
-                    guard.abandon().await
-                }),
-            }
+            let job_lock = with_settings!(keeper.job_lock(first), request);
+            let guard = job_lock.layout(*layout).at_least(*at_least).try_start().await?;
+            return Ok(guard.map(Acquired::of_one));
         }
         LockType::Leadership { candidate } => {
-            let mut election = with_settings!(keeper.election(name), request, wait);
+            let mut election = with_settings!(keeper.election(first), request);
             if let Some(candidate) = candidate {
                 election = election.candidate(candidate);
             }
-            acquired!(names, campaign(&election).await?)
+            return Ok(Some(Acquired::of_one(campaign(&election).await?)));
         }
-    })
+    };
+    Ok(Some(Acquired::of_all(with_settings!(all, request).lock().await?)))
 }
 
 /// Campaigns until this process is the leader. Retries after server errors, because a standby must survive an outage.
-async fn campaign(election: &lockkeeper::Election) -> Result<lockkeeper::MutexGuard, Error> {
+async fn campaign(election: &lockkeeper::Election) -> Result<MutexGuard, Error> {
     let mut retries = Retries::default();
     loop {
         match election.campaign().await {

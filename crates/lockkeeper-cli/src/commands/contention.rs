@@ -56,7 +56,7 @@ pub(super) async fn confirm_server(
         return Ok(());
     };
     sleep((deadline - Instant::now()).saturating_sub(CONFIRM_TIMEOUT)).await;
-    let inspections = join_all(request.names.iter().map(|name| keeper.inspect(name)));
+    let inspections = join_all(request.reported_names().iter().map(|name| keeper.inspect(name)));
     let replies = timeout(CONFIRM_TIMEOUT, inspections).await;
     let replies = replies.map_err(|_| no_reply("waiting", Effect::None))?;
     let mut errors = replies.into_iter().filter_map(Result::err);
@@ -82,8 +82,8 @@ pub(super) async fn explain(
     };
     // An error has the escaped name, which may differ from the requested one.
     let names = match request.names.iter().find(|requested| **requested == name) {
-        Some(name) if !request.is_multi_mutex() => std::slice::from_ref(name),
-        _ => &request.names,
+        Some(name) => std::slice::from_ref(name),
+        None => request.reported_names(),
     };
     let left = deadline.map_or(Duration::ZERO, |deadline| deadline - Instant::now());
     let wait = request.wait.filter(|wait| !wait.is_zero());
@@ -103,28 +103,24 @@ pub(super) async fn explain(
     };
     let name = found.filter(|found| found.is_held()).map_or(&name, |found| &found.name);
     AcquireError {
-        message: format!("{failure} \"{name}\": {reason}"),
+        message: format!("{failure} {}: {reason}", request.describe(name)),
         exit: Exit::NotAcquired,
         is_busy,
     }
 }
 
-/// Runs the acquisition of `names`, and reports their holders if it has to wait. The report never delays it.
-pub(super) async fn with_reports<T>(
-    keeper: &Keeper,
-    names: &[String],
-    request: &LockRequest,
-    acquisition: impl Future<Output = T>,
-) -> T {
+/// Runs the acquisition, and reports the holders if it has to wait. The report never delays it.
+pub(super) async fn with_reports<T>(keeper: &Keeper, request: &LockRequest, acquisition: impl Future<Output = T>) -> T {
     let is_wanted = !request.verbosity.quiet && !request.is_single_attempt();
     tokio::select! {
         biased;
         outcome = acquisition => outcome,
-        never = report_waiting(keeper, names, request), if is_wanted => match never {},
+        never = report_waiting(keeper, request), if is_wanted => match never {},
     }
 }
 
-async fn report_waiting(keeper: &Keeper, names: &[String], request: &LockRequest) -> Infallible {
+async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
+    let names = request.reported_names();
     sleep(REPORT_AFTER).await;
     loop {
         match find_blocked(keeper, names, REPORT_AFTER).await {
@@ -132,7 +128,7 @@ async fn report_waiting(keeper: &Keeper, names: &[String], request: &LockRequest
             Ok(found) if lacks_permits(request, &found) => {}
             Ok(found) => {
                 let reason = reason(request, found.held_by());
-                print_error(format_args!("waiting for \"{}\": {reason}", found.name));
+                print_error(format_args!("waiting for {}: {reason}", request.describe(&found.name)));
             }
             Err(_) => {
                 let names = names.join("\", \"");
@@ -170,9 +166,11 @@ fn lacks_permits(request: &LockRequest, found: &Inspection) -> bool {
 /// Says why a lock of the requested kind is busy.
 fn reason(request: &LockRequest, holders: Option<String>) -> String {
     let rule = match (&request.lock_type, &holders) {
-        (LockType::Mutex(_) | LockType::Fair, Some(holders)) => return format!("held by {holders}"),
+        (LockType::Mutex(_) | LockType::AnyMutex | LockType::Fair, Some(holders)) => {
+            return format!("held by {holders}");
+        }
         (LockType::Leadership { .. }, Some(leader)) => return format!("the leader is {leader}"),
-        (LockType::Mutex(_) | LockType::Fair, None) => "another client holds it",
+        (LockType::Mutex(_) | LockType::AnyMutex | LockType::Fair, None) => "another client holds it",
         (LockType::Leadership { .. }, None) => "another candidate is the leader",
         (LockType::Read, _) => "a writer holds it or is waiting for it",
         (LockType::Write, _) => "readers or another writer hold it",

@@ -1,8 +1,6 @@
 //! The thread that acquires, holds and releases the lock while the main thread supervises the command.
 
-use std::future::poll_fn;
 use std::sync::mpsc;
-use std::task::Poll;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -30,52 +28,33 @@ pub(super) struct Held {
     pub(super) hold: SupervisedHold,
 }
 
-/// The holds that the supervisor monitors.
+/// The hold that the supervisor monitors.
 #[derive(Debug)]
-pub(super) struct SupervisedHold(Vec<HoldHandle>);
+pub(super) struct SupervisedHold(HoldHandle);
 
 impl SupervisedHold {
-    /// Why the first lost hold was lost.
-    pub(super) fn loss(&self) -> String {
-        let loss = |hold: &HoldHandle| match hold.state() {
-            HoldState::Lost(reason) => Some(reason.to_string()),
-            _ => None,
-        };
-        let reason = self.0.iter().find_map(loss);
-        reason.unwrap_or_else(|| LossReason::DeadlinePassed.to_string())
+    /// Why the hold was lost.
+    pub(super) fn loss(&self) -> LossReason {
+        match self.0.state() {
+            HoldState::Lost(reason) => reason,
+            _ => LossReason::DeadlinePassed,
+        }
     }
 }
 
 impl Hold for SupervisedHold {
-    /// With several holds, the earliest deadline applies.
     fn status(&self) -> HoldStatus {
         let now = Moment::now();
-        let mut is_lost = false;
-        let ends = self.0.iter().map(|hold| {
-            is_lost |= matches!(hold.state(), HoldState::Lost(_));
-            // The time of a loss is unknown. After the deadline, the key lives for the margin at most.
-            let stop_at = now.after(hold.remaining());
-            (stop_at, stop_at.after(hold.margin().mul_f64(0.8)))
-        });
-        let (stop_at, kill_at) = ends
-            .reduce(|one, other| (one.0.min(other.0), one.1.min(other.1)))
-            .unwrap_or((now, now));
+        let is_lost = matches!(self.0.state(), HoldState::Lost(_));
+        // The time of a loss is unknown. After the deadline, the key lives for the margin at most.
+        let stop_at = now.after(self.0.remaining());
+        let kill_at = stop_at.after(self.0.margin().mul_f64(0.8));
         if is_lost {
             HoldStatus::Lost { kill_at }
         } else {
             HoldStatus::Held { stop_at, kill_at }
         }
     }
-}
-
-/// Completes when any of the holds is lost.
-async fn any_lost(holds: &[HoldHandle]) -> LossReason {
-    let mut losses: Vec<_> = holds.iter().map(|hold| Box::pin(hold.lost())).collect();
-    poll_fn(|context| {
-        let mut polled = losses.iter_mut().map(|loss| loss.as_mut().poll(context));
-        polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
-    })
-    .await
 }
 
 /// The main thread's handle to the holder thread.
@@ -169,9 +148,10 @@ async fn hold(
                     .unwrap_or_default();
                 print_verbose(verbosity, format_args!("acquired \"{name}\"{token} after {waited:.1?}"));
             }
+            let names = Vec::from_iter(acquired.names.iter().map(|held| held.name.as_str())).join("\", \"");
             let (released, until) = hold_until_finished(acquired, waker, promise, finished).await;
             if released.is_ok() {
-                print_verbose(verbosity, format_args!("released \"{}\"", request.names.join("\", \"")));
+                print_verbose(verbosity, format_args!("released \"{names}\""));
             }
             keeper
                 .close_within(until.saturating_duration_since(Instant::now()))
@@ -201,19 +181,17 @@ async fn hold_until_finished(
     promise: Promise<Result<Held, AcquireError>>,
     mut finished: oneshot::Receiver<bool>,
 ) -> (Result<Unlocked, Error>, Instant) {
-    let now = Moment::now();
-    let ends = acquired.handles.iter().map(|hold| now.after(hold.remaining()));
     let held = Held {
         environment: HoldEnvironment {
             names: acquired.names,
-            deadline: ends.min().unwrap_or(now),
+            deadline: Moment::now().after(acquired.handle.remaining()),
         },
-        hold: SupervisedHold(acquired.handles.clone()),
+        hold: SupervisedHold(acquired.handle.clone()),
     };
     // If the main thread has stopped waiting, the lock is still released below.
     let ran = promise.fulfil(Ok(held)).is_ok();
     let ran = tokio::select! {
-        _ = any_lost(&acquired.handles) => {
+        _ = acquired.handle.lost() => {
             waker.wake();
             finished.await
         }
@@ -221,8 +199,8 @@ async fn hold_until_finished(
     }
     .unwrap_or(ran);
     // An expired lock needs no release, so do not wait much longer than the remaining lease.
-    let left = acquired.handles.iter().map(HoldHandle::remaining).max();
-    let until = Instant::now() + left.unwrap_or_default().clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
+    let left = acquired.handle.remaining();
+    let until = Instant::now() + left.clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
     let released = tokio::time::timeout_at(until, (acquired.release)(ran)).await;
     let released = released.unwrap_or_else(|_| {
         Err(Error::OutcomeUnknown {

@@ -24,6 +24,8 @@ pub(super) struct LockRequest {
 #[derive(Clone, Debug)]
 pub(super) enum LockType {
     Mutex(lockkeeper::Layout),
+    /// Whichever of the names is free.
+    AnyMutex,
     Fair,
     Read,
     Write,
@@ -39,9 +41,20 @@ pub(super) enum LockType {
 }
 
 impl LockRequest {
-    /// Whether several names are acquired together, instead of one by one.
-    pub(super) fn is_multi_mutex(&self) -> bool {
-        self.names.len() > 1 && matches!(self.lock_type, LockType::Mutex(lockkeeper::Layout::Redisson))
+    /// The names that are inspected for a message. If any name will do, all are busy, and the first stands for them.
+    pub(super) fn reported_names(&self) -> &[String] {
+        match self.lock_type {
+            LockType::AnyMutex => &self.names[..1],
+            _ => &self.names,
+        }
+    }
+
+    /// What a message calls the lock, if `name` is found busy.
+    pub(super) fn describe(&self, name: &str) -> String {
+        match (&self.lock_type, self.names.len()) {
+            (LockType::AnyMutex, count @ 2..) => format!("any of {count} locks, such as \"{}\"", self.names[0]),
+            _ => format!("\"{name}\""),
+        }
     }
 
     /// Whether only one attempt is made.

@@ -92,6 +92,7 @@ fn request(arguments: &RunArguments) -> LockRequest {
     LockRequest {
         names: arguments.distinct_names(),
         lock_type: match (arguments.kind, arguments.at_least) {
+            _ if arguments.any => LockType::AnyMutex,
             (Kind::Mutex, None) => LockType::Mutex(layout),
             (Kind::Mutex, Some(at_least)) => LockType::JobLock { layout, at_least },
             (Kind::Fair, _) => LockType::Fair,

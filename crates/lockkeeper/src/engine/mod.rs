@@ -20,10 +20,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 
 use crate::base::clock::{Clock, Moment};
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::error::Error;
@@ -53,6 +54,12 @@ pub(crate) use signal::{Channel, Notice, RemoteGrant, Seen, SignalChange, Signal
 /// A boxed future of an engine call.
 pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;
 
+/// The most names of one [`Engine::peek`].
+pub(crate) const MAX_PEEKED_NAMES: usize = 100;
+
+/// What [`Engine::peek`] has found under one name: `None` if it is free.
+pub(crate) type Peeked = Result<Option<Busy>, StepError>;
+
 /// A backend that stores the objects and performs atomic steps on them.
 ///
 /// An engine is created without waiting for a server. Each step connects if it has to, as after an outage.
@@ -77,6 +84,17 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     ///
     /// A full scan returns each object that exists throughout it at least once. It may also return other names.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a>;
+
+    /// Finds out which of these mutexes are free, within `limit`. It changes nothing, and reserves none of them.
+    fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> BoxFuture<'a, Vec<Peeked>> {
+        Box::pin(join_all(names.iter().map(move |name| async move {
+            let answer = self.perform(lane, Inspect(name.clone()).into(), limit).await?;
+            let found = answer.of::<Inspect>()?.reply;
+            let holder = found.holders.first().map(|holder| holder.time_left);
+            let time_left = holder.or(found.cooldown.map(Some));
+            Ok(time_left.map(|left| Busy::until(left.map(whole_milliseconds))))
+        })))
+    }
 
     /// Records or looks up processes, within `limit`.
     ///

@@ -18,8 +18,8 @@ macro_rules! chapters {
 }
 
 chapters! {
-    tutorial choosing reading semaphores fleets fencing cancellation testing failover managed consensus moving security
-    observing
+    tutorial choosing reading semaphores fleets recipes fencing cancellation testing failover managed consensus moving
+    security observing
 }
 
 #[cfg(test)]

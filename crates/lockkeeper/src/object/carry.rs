@@ -8,25 +8,25 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
+use super::any::AnyMutex;
 use super::election::Election;
-use super::guard::{check_held, until_lost};
+use super::guard::{Holds, check_held, until_lost};
 use super::hold_handle::HoldHandle;
 use super::job_lock::JobLock;
-use super::multi::{MultiMutex, MultiMutexGuard};
+use super::multi::{MultiLock, MultiLockGuard};
 use super::mutex::{Mutex, MutexGuard};
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::semaphore::{Semaphore, SemaphorePermit};
 use crate::error::{Error, LossReason};
-use crate::service::wait_queue::GuardInner;
 
 /// Runs `work` in a new task, which also releases the hold.
-async fn carry_under<T, E, F>(inner: Arc<GuardInner>, work: impl FnOnce(HoldHandle) -> F) -> Result<T, E>
+async fn carry_under<T, E, F>(inner: impl Holds, work: impl FnOnce(HoldHandle) -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>> + Send + 'static,
     T: Send + 'static,
     E: From<Error> + Send + 'static,
 {
-    let work = work(HoldHandle::new(&inner));
+    let work = work(inner.handle());
     let (sender, mut result) = oneshot::channel();
     let work = async move {
         let result = work.await;
@@ -42,18 +42,18 @@ where
     }
 }
 
-/// The part of [`carry_under`] that is compiled only once. `work` returns whether it failed.
+/// The part of [`carry_under`] that does not depend on the work. `work` returns whether it failed.
 ///
 /// The result is an error if the hold was lost.
-fn spawn(inner: Arc<GuardInner>, work: BoxFuture<'static, bool>) -> BoxFuture<'static, Result<(), Error>> {
-    let spawner = Arc::clone(inner.core());
-    let (core, name) = (Arc::clone(&spawner), inner.hold.target().name.clone());
+fn spawn(inner: impl Holds, work: BoxFuture<'static, bool>) -> BoxFuture<'static, Result<(), Error>> {
+    let cores = Vec::from_iter(inner.parts().iter().map(|part| Arc::clone(part.core())));
+    let (core, name) = (Arc::clone(&cores[0]), inner.parts()[0].hold.target().name.clone());
     let (caller, held) = oneshot::channel();
     let task = async move {
         let (failed, lost) = until_lost(&inner, |_| work).await;
         // A silent server must not withhold the result for a whole lease. The release continues in the background.
         let limit = core.clock_now().plus(core.settings.response_limit);
-        let release = core.timeout_at(limit, inner.unlock()).await;
+        let release = core.timeout_at(limit, inner.release()).await;
         let held = check_held(lost, release.and_then(Result::err));
         if let Err(held) = caller.send(held)
             && (held.is_err() || failed == Some(true))
@@ -61,7 +61,7 @@ fn spawn(inner: Arc<GuardInner>, work: BoxFuture<'static, bool>) -> BoxFuture<'s
             tracing::warn!(%name, lost = held.is_err(), "carried work failed after its caller was cancelled");
         }
     };
-    let task = spawner.carry(task.in_current_span().boxed());
+    let task = cores[0].carry(&cores[1..], task.in_current_span().boxed());
     Box::pin(async move {
         if let Err(error) = task.await
             && let Ok(panic) = error.try_into_panic()
@@ -128,8 +128,10 @@ carry_on_handles! {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     Mutex::carry after lock;
-    /// Like [`Mutex::carry`], under all names.
-    MultiMutex::carry after lock;
+    /// Like [`Mutex::carry`], under all members.
+    MultiLock::carry after lock;
+    /// Like [`Mutex::carry`], under one of the names. [`HoldHandle::name`] says which.
+    AnyMutex::carry after lock;
     /// Like [`Mutex::carry`], under a read lock.
     RwLock::carry_read after read;
     /// Like [`Mutex::carry`], under the write lock.
@@ -191,7 +193,7 @@ macro_rules! carry_on_guards {
 
 carry_on_guards!(
     MutexGuard,
-    MultiMutexGuard,
+    MultiLockGuard,
     RwLockReadGuard,
     RwLockWriteGuard,
     SemaphorePermit

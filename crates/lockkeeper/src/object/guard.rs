@@ -6,14 +6,74 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::base::lease::Lease;
 use crate::engine::{Lane, Renewed};
 use crate::error::{Error, LossReason};
-use crate::object::hold_handle::HoldHandle;
+use crate::object::hold_handle::{HoldHandle, remaining, worst};
+use crate::service::hold::{HoldState, Unlocked};
 use crate::service::retry::ask_until;
 use crate::service::wait_queue::GuardInner;
+
+/// The inside of a guard: one hold, or those of a multi lock.
+pub(super) trait Holds: Send + Sync + 'static {
+    /// There is at least one.
+    fn parts(&self) -> &[Arc<GuardInner>];
+
+    fn handle(&self) -> HoldHandle;
+
+    /// Releases all parts. If the future is dropped, that continues in the background.
+    fn release(self) -> impl Future<Output = Result<Unlocked, Error>> + Send;
+
+    fn worst_state(&self) -> HoldState {
+        worst(self.parts().iter().map(|part| part.state()))
+    }
+
+    fn first_loss(&self) -> Option<LossReason> {
+        self.parts().iter().find_map(|part| part.loss())
+    }
+
+    fn least_remaining(&self) -> Duration {
+        let times = self.parts().iter().map(|part| remaining(&part.hold, part.core()));
+        times.min().unwrap_or_default()
+    }
+}
+
+impl Holds for Arc<GuardInner> {
+    fn parts(&self) -> &[Self] {
+        std::slice::from_ref(self)
+    }
+
+    fn handle(&self) -> HoldHandle {
+        HoldHandle::new(self)
+    }
+
+    fn release(self) -> impl Future<Output = Result<Unlocked, Error>> + Send {
+        self.unlock()
+    }
+}
+
+/// Combines the results of all parts. A loss outweighs other errors.
+pub(super) fn all_of<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
+    match results
+        .iter()
+        .find_map(|result| result.as_ref().err().filter(|error| error.is_lost()))
+    {
+        Some(lost) => Err(lost.clone()),
+        None => results.into_iter().collect(),
+    }
+}
+
+/// Extends the lease of each part.
+pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) -> Result<(), Error> {
+    for part in parts {
+        Lease::fixed(duration).terms(part.hold.spec().terms.margin)?;
+    }
+    let extensions = Vec::from_iter(parts.iter().map(|part| extend(part, duration)));
+    all_of(join_all(extensions).await)?;
+    parts.iter().try_for_each(|part| part.check())
+}
 
 /// Extends the lease to at least `duration` from now.
 pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'_, Result<(), Error>> {
@@ -47,43 +107,45 @@ pub(super) fn check_held(lost: Option<LossReason>, release: Option<Error>) -> Re
 }
 
 /// Runs `work`, cancels it if the hold is lost, and then releases the hold.
-pub(crate) async fn run_under<F: Future>(
-    inner: Arc<GuardInner>,
+pub(super) async fn run_under<F: Future>(
+    inner: impl Holds,
     work: impl FnOnce(HoldHandle) -> F,
 ) -> Result<F::Output, Error> {
     let (value, lost) = until_lost(&inner, work).await;
-    check_held(lost, inner.unlock().await.err())?;
+    check_held(lost, inner.release().await.err())?;
     value.ok_or(Error::GONE)
 }
 
 /// Runs `work` until it finishes or the hold is lost, and drops it. Returns its value and any loss.
 pub(super) async fn until_lost<F: Future>(
-    inner: &Arc<GuardInner>,
+    inner: &impl Holds,
     work: impl FnOnce(HoldHandle) -> F,
 ) -> (Option<F::Output>, Option<LossReason>) {
-    let handle = HoldHandle::new(inner);
+    let handle = inner.handle();
     let value = tokio::select! {
         biased;
         // After a pause the work may wake before the timer does. It must not take another step.
-        _ = poll_fn(|_| inner.loss().map_or(Poll::Pending, Poll::Ready)) => None,
+        _ = poll_fn(|_| inner.first_loss().map_or(Poll::Pending, Poll::Ready)) => None,
         value = work(handle.clone()) => Some(value),
         _ = handle.lost() => None,
     };
-    (value, inner.loss())
+    (value, inner.first_loss())
 }
 
 /// The `Debug` output of a guard. It omits the owner id, which is a secret.
-pub(super) fn debug(inner: &GuardInner, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub(super) fn debug(inner: &impl Holds, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let mut output = f.debug_struct(type_name);
-    output.field("name", &inner.hold.target().name);
-    // Readers and permits have no token, and a multi mutex has one per name.
-    if inner.token.get() != 0 {
-        output.field("token", &inner.token);
+    for part in inner.parts() {
+        output.field("name", &part.hold.target().name);
+        // Readers and permits have no token, and a multi mutex has one per name.
+        if part.token.get() != 0 {
+            output.field("token", &part.token);
+        }
     }
-    output.field("state", &inner.state()).finish_non_exhaustive()
+    output.field("state", &inner.worst_state()).finish_non_exhaustive()
 }
 
-/// Implements `Debug` and the common methods for a guard that wraps an `Arc<GuardInner>`.
+/// Implements `Debug` and the common methods for a guard that wraps its [`Holds`].
 ///
 /// `Error` and `Unlocked` must be in scope, because the documentation links to them.
 macro_rules! hold_methods {
@@ -94,24 +156,24 @@ macro_rules! hold_methods {
             pub fn name(&self) -> &str {
                 self.0.hold.target().name.as_str()
             }
+
+            /// The owner id. It is enough to release the hold, so keep it out of logs.
+            #[must_use]
+            pub fn owner(&self) -> &str {
+                self.0.hold.owner().as_str()
+            }
         }
 
         hold_methods!($guard without name);
     };
     ($guard:ident without name) => {
         impl $guard {
-            /// The owner id. It is enough to release the hold, so keep it out of logs.
-            #[must_use]
-            pub fn owner(&self) -> &str {
-                self.0.hold.owner().as_str()
-            }
-
             /// The time until the current deadline by the local clock, or zero if the hold is lost.
             ///
             /// Each renewal moves the deadline.
             #[must_use]
             pub fn remaining(&self) -> std::time::Duration {
-                $crate::object::hold_handle::remaining(&self.0.hold, self.0.core())
+                $crate::object::guard::Holds::least_remaining(&self.0)
             }
 
             /// Whether the hold is held, doubtful or lost. This sends no request. A lost hold stays lost.
@@ -120,7 +182,7 @@ macro_rules! hold_methods {
             /// [`unlock`](Self::unlock) or the deadline.
             #[must_use]
             pub fn state(&self) -> $crate::HoldState {
-                self.0.state()
+                $crate::object::guard::Holds::worst_state(&self.0)
             }
 
             /// Completes when the hold is lost, at the deadline at the latest.
@@ -133,7 +195,7 @@ macro_rules! hold_methods {
             /// Returns a read-only view of the hold that does not keep it alive.
             #[must_use]
             pub fn handle(&self) -> $crate::HoldHandle {
-                $crate::HoldHandle::new(&self.0)
+                $crate::object::guard::Holds::handle(&self.0)
             }
 
             /// Extends the lease to at least `duration` from now.
@@ -152,7 +214,7 @@ macro_rules! hold_methods {
             /// # Cancelling
             /// The lease may or may not have been extended on the server. The guard keeps its previous deadline.
             pub async fn extend(&self, duration: std::time::Duration) -> Result<(), Error> {
-                $crate::object::guard::extend(&self.0, duration).await
+                $crate::object::guard::extend_all($crate::object::guard::Holds::parts(&self.0), duration).await
             }
 
             /// Releases the hold and returns the outcome.
@@ -169,7 +231,7 @@ macro_rules! hold_methods {
             /// # Cancelling
             /// The release continues in the background.
             pub async fn unlock(self) -> Result<Unlocked, Error> {
-                self.0.unlock().await
+                $crate::object::guard::Holds::release(self.0).await
             }
 
             /// Runs `work`, cancels it if the hold is lost, and then releases the hold.

@@ -5,6 +5,9 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::select_all;
+
+use crate::base::name::Name;
 use crate::base::token::Token;
 use crate::error::LossReason;
 use crate::service::Core;
@@ -29,49 +32,133 @@ use crate::service::wait_queue::GuardInner;
 /// ```
 #[derive(Clone)]
 pub struct HoldHandle {
-    inner: Weak<GuardInner>,
-    hold: Arc<Hold>,
-    core: Arc<Core>,
+    /// A multi lock may have several.
+    holds: Arc<[HoldView]>,
+    names: Arc<[(Name, Token)]>,
     token: Token,
 }
 
 impl HoldHandle {
     pub(crate) fn new(inner: &Arc<GuardInner>) -> Self {
         Self {
-            inner: Arc::downgrade(inner),
-            hold: Arc::clone(&inner.hold),
-            core: Arc::clone(inner.core()),
+            holds: [HoldView::of(inner)].into(),
+            names: [(inner.hold.target().name.clone(), inner.token)].into(),
             token: inner.token,
         }
     }
 
+    /// The view of a multi lock.
+    pub(super) fn of_all(guards: &[Arc<GuardInner>], names: Vec<(Name, Token)>) -> Self {
+        Self {
+            holds: guards.iter().map(HoldView::of).collect(),
+            names: names.into(),
+            token: Token::new(0),
+        }
+    }
+
+    /// The name of the object, or the first name of a multi lock.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.names[0].0.as_str()
+    }
+
     /// The fencing token. Send it with every write to the protected resource.
     ///
-    /// It is 0 for read locks and permits, which are not exclusive. It is also 0 for a multi mutex, where each name has
+    /// It is 0 for read locks and permits, which are not exclusive. It is also 0 for a multi lock, where each name has
     /// [its own token](Self::token_of).
     #[must_use]
     pub const fn token(&self) -> Token {
         self.token
     }
 
-    /// The fencing token for one name of a multi mutex. `None` if `name` is not part of it.
+    /// The fencing token for one name of a multi lock, as in [`MultiLockGuard::token`](crate::MultiLockGuard::token).
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
-        token_of(&self.hold, name.as_ref())
+        let mut found = self.tokens().filter(|(member, _)| *member == name.as_ref());
+        let (_, token) = found.next()?;
+        (token.get() != 0 && found.next().is_none()).then_some(token)
+    }
+
+    /// Every name with its fencing token, as in [`MultiLockGuard::tokens`](crate::MultiLockGuard::tokens).
+    pub fn tokens(&self) -> impl Iterator<Item = (&str, Token)> {
+        self.names.iter().map(|(name, token)| (name.as_str(), *token))
     }
 
     /// The time until the deadline, or zero if the hold is lost or released.
     #[must_use]
     pub fn remaining(&self) -> Duration {
+        self.holds.iter().map(HoldView::remaining).min().unwrap_or_default()
+    }
+
+    /// The state of the hold by the local clock. A released hold is reported as lost.
+    #[must_use]
+    pub fn state(&self) -> HoldState {
+        worst(self.holds.iter().map(HoldView::state))
+    }
+
+    /// The minimum time for which the key outlives the deadline.
+    ///
+    /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
+    #[must_use]
+    pub fn margin(&self) -> Duration {
+        let margin = |view: &HoldView| match view.state() {
+            HoldState::Lost(LossReason::GoneOnServer) => Duration::ZERO,
+            _ => view.hold.margin(),
+        };
+        self.holds.iter().map(margin).min().unwrap_or_default()
+    }
+
+    /// Completes when the hold is lost, at the deadline at the latest.
+    ///
+    /// It never completes if the lock is released normally. The future is cancel safe.
+    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
+        let holds = Arc::clone(&self.holds);
+        async move {
+            let ends = Vec::from_iter(holds.iter().map(HoldView::loss).map(Box::pin));
+            if let (Some(reason), ..) = select_all(ends).await {
+                return reason;
+            }
+            // A future that never completes must not keep the keeper's thread and connections alive.
+            drop(holds);
+            std::future::pending().await
+        }
+    }
+}
+
+impl fmt::Debug for HoldHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut output = f.debug_struct("HoldHandle");
+        for (name, token) in &*self.names {
+            output.field("name", name).field("token", token);
+        }
+        output.finish_non_exhaustive()
+    }
+}
+
+/// One guard's hold.
+struct HoldView {
+    inner: Weak<GuardInner>,
+    hold: Arc<Hold>,
+    core: Arc<Core>,
+}
+
+impl HoldView {
+    fn of(inner: &Arc<GuardInner>) -> Self {
+        Self {
+            inner: Arc::downgrade(inner),
+            hold: Arc::clone(&inner.hold),
+            core: Arc::clone(inner.core()),
+        }
+    }
+
+    fn remaining(&self) -> Duration {
         if self.is_released() {
             return Duration::ZERO;
         }
         remaining(&self.hold, &self.core)
     }
 
-    /// The state of the hold by the local clock. A released hold is reported as lost.
-    #[must_use]
-    pub fn state(&self) -> HoldState {
+    fn state(&self) -> HoldState {
         match self.hold.state_here(self.core.now()) {
             // After a local hand-off the hold is still valid, but it belongs to the next caller.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
@@ -81,32 +168,6 @@ impl HoldHandle {
 
     fn is_released(&self) -> bool {
         self.inner.strong_count() == 0 || self.hold.is_released()
-    }
-
-    /// The minimum time for which the key outlives the deadline.
-    ///
-    /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
-    #[must_use]
-    pub fn margin(&self) -> Duration {
-        match self.state() {
-            HoldState::Lost(LossReason::GoneOnServer) => Duration::ZERO,
-            _ => self.hold.margin(),
-        }
-    }
-
-    /// Completes when the hold is lost, at the deadline at the latest.
-    ///
-    /// It never completes if the lock is released normally. The future is cancel safe.
-    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
-        let handle = self.clone();
-        async move {
-            if let Some(reason) = handle.loss().await {
-                return reason;
-            }
-            // A future that never completes must not keep the keeper's thread and connections alive.
-            drop(handle);
-            std::future::pending().await
-        }
     }
 
     /// Waits until the hold is lost (`Some`) or released (`None`).
@@ -129,21 +190,14 @@ impl HoldHandle {
     }
 }
 
-impl fmt::Debug for HoldHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HoldHandle")
-            .field("name", &self.hold.target().name)
-            .field("token", &self.token)
-            .finish_non_exhaustive()
-    }
+/// The state of holds that count as one.
+pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
+    states.fold(HoldState::Held, |worst, state| match (worst, state) {
+        (state @ HoldState::Lost(_), _) | (state, HoldState::Held) | (_, state) => state,
+    })
 }
 
-pub(crate) fn token_of(hold: &Hold, name: &str) -> Option<Token> {
-    let mut members = hold.members();
-    members.find_map(|(member, token)| (member == name).then_some(token))
-}
-
-pub(crate) fn remaining(hold: &Hold, core: &Core) -> Duration {
+pub(super) fn remaining(hold: &Hold, core: &Core) -> Duration {
     let now = core.now();
     match hold.state_here(now) {
         HoldState::Lost(_) => Duration::ZERO,

@@ -1,5 +1,6 @@
 //! The public locks and synchronizers. Each is a thin layer of options and a guard over the services.
 
+mod any;
 mod barrier;
 mod blocking;
 mod carry;
@@ -16,13 +17,14 @@ mod semaphore;
 
 pub(crate) mod options;
 
+pub use any::AnyMutex;
 pub use barrier::{Barrier, BarrierRound};
 pub use blocking::BlockingGuard;
 pub use election::{Election, Leader, Observation};
 pub use hold_handle::HoldHandle;
 pub use job_lock::JobLock;
 pub use latch::{CountDownLatch, LatchEnd};
-pub use multi::{MultiMutex, MultiMutexGuard};
+pub use multi::{MultiLock, MultiLockGuard};
 pub use mutex::{Mutex, MutexGuard};
 pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use scope::Scope;

@@ -1,64 +1,85 @@
-//! The multi mutex.
+//! The multi lock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use super::guard::hold_methods;
-use super::hold_handle::{HoldHandle, token_of};
+use futures_util::future::{BoxFuture, join_all};
+
+use super::guard::{Holds, all_of, hold_methods};
+use super::hold_handle::HoldHandle;
+use super::mutex::Mutex;
 use super::options::{Options, QueueRef, hold_options};
+use super::rwlock::RwLock;
+use super::semaphore::Semaphore;
 use crate::base::name::Name;
+use crate::base::owner::Owner;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::service::attempt::Budget;
 use crate::service::hold::Unlocked;
+use crate::service::sets::{SetMember, acquire_all};
 use crate::service::wait_queue::GuardInner;
 
 /// The maximum number of names. It keeps one script from blocking the server for long.
 const MAX_NAMES: usize = 100;
 
-/// Several mutexes that are acquired together or not at all.
+/// Several locks that are acquired together or not at all, like Redisson's `RedissonMultiLock`.
 ///
-/// Each name is the same lock as the [`Mutex`](crate::Mutex) of that name in Redisson's layout. A multi mutex therefore
-/// excludes such mutexes, and Redisson's locks and multi-locks. All names share one lease and are renewed together.
+/// Its members are up to 100 mutexes, read locks, write locks and permits, of any keepers. Each is the same lock as
+/// when it is acquired alone. [`Keeper::multi_mutex`] is the short form for mutexes of one keeper.
+///
+/// A member has the options of its own handle, unless you set them on the multi lock. One time limit covers all
+/// members: that of the multi lock, or else the shortest of theirs.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), lockkeeper::Error> {
+/// use lockkeeper::{Keeper, MultiLock};
+/// use std::time::Duration;
+///
+/// let (redis, etcd) = (Keeper::embedded(), Keeper::embedded());
+/// let import = MultiLock::new()
+///     .mutex(redis.mutex("supplier:7"))
+///     .write(redis.rwlock("prices"))
+///     .permit(etcd.semaphore("imports").permits(3))
+///     .wait(Duration::from_secs(5));
+/// let guard = import.lock().await?;
+/// assert!(guard.token("prices").is_some());
+/// guard.unlock().await?;
+/// # Ok(()) }
+/// ```
 ///
 /// # What it promises
-/// The promises of [`Mutex`](crate::Mutex) apply to all names at once. A failed attempt keeps none of the names, so
-/// overlapping sets cannot deadlock, whatever the order of their names. Waiters for different sets are not ordered.
-/// Under steady load, a large set waits longer than a small one.
+/// Each member keeps its own promises, and the guard is lost when any member is. Overlapping sets cannot deadlock,
+/// whatever their order, also not with Redisson's. A multi lock does not re-enter the holds of a
+/// [`Scope`](crate::Scope).
 ///
-/// One script acquires all names, at most 100. On a **cluster** this applies to names in the same hash slot, such as
+/// While a member is busy, the caller keeps the others for at most 50 ms. It then releases them, and waits for that
+/// member alone. That time doubles with each further try, up to two seconds or a tenth of a fixed lease. A server that
+/// does not reply keeps the others held for one response limit. Waiters for different sets are not ordered, so under
+/// steady load a large set waits longer than a small one.
+///
+/// # Mutexes of one keeper
+/// Ordinary mutexes in Redisson's layout with the same keeper and options form a *multi mutex*. One request acquires
+/// them, and its waiter holds none of them. On a **cluster** this applies to names in the same hash slot, such as
 /// `{orders}:1` and `{orders}:2`. Other names are acquired slot by slot in ascending order, and released at once if one
 /// is busy. Some names are then held briefly, which can make another caller's [`try_lock`](Self::try_lock) fail.
 ///
 /// On **etcd and ZooKeeper**, one transaction covers all names. On ZooKeeper, a failed attempt also occupies the free
 /// names briefly. A contended name is never free there, so a waiter that has lost two turns queues for all names at
 /// once. It gives that up after a second, and after twice as long each further time, up to 32 seconds.
-///
-/// ```
-/// # async fn example() -> Result<(), lockkeeper::Error> {
-/// use lockkeeper::Keeper;
-/// use std::time::Duration;
-///
-/// let keeper = Keeper::embedded();
-/// let transfer = keeper.multi_mutex(["account:7", "account:9"]).wait(Duration::from_secs(5));
-/// let guard = transfer.lock().await?;
-/// let fences = (guard.token("account:7"), guard.token("account:9"));
-/// assert!(fences.0.is_some() && fences.1.is_some());
-/// guard.unlock().await?;
-/// # Ok(()) }
-/// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
-/// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[must_use = "a handle does nothing until it is locked"]
-pub struct MultiMutex {
+pub struct MultiLock {
     options: Options,
-    queue: QueueRef,
+    members: Vec<(QueueRef, Options)>,
 }
 
 impl Keeper {
-    /// Returns a handle that acquires the [mutexes](Self::mutex) `names` together or not at all.
+    /// Returns a [`MultiLock`] of the [mutexes](Self::mutex) `names`, which one request acquires.
     ///
-    /// Order and duplicates do not matter. See [`MultiMutex`] for the promises.
+    /// The names are sorted, and a repeated name counts once.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -68,55 +89,87 @@ impl Keeper {
     /// both.unlock().await?;
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiMutex {
-        let names = checked(self, names);
-        MultiMutex {
-            options: Options::default(),
-            queue: QueueRef(names.map(|names| self.core.queue_of_all(names))),
-        }
+    pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
+        let names = names.into_iter().map(|name| self.core.name(name.as_ref()));
+        let queue = names.collect::<Result<BTreeSet<Name>, _>>().and_then(|names| {
+            check_count(names.len())?;
+            Ok(self.core.queue_of_all(names))
+        });
+        MultiLock::new().with((QueueRef(queue), Options::default()))
     }
 }
 
-impl MultiMutex {
+impl MultiLock {
+    /// Creates a multi lock without members.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a mutex of any kind and layout.
+    pub fn mutex(self, mutex: Mutex) -> Self {
+        self.with((mutex.queue, mutex.options))
+    }
+
+    /// Adds a read lock.
+    pub fn read(self, rwlock: RwLock) -> Self {
+        self.with((rwlock.readers, rwlock.options))
+    }
+
+    /// Adds a write lock.
+    pub fn write(self, rwlock: RwLock) -> Self {
+        self.with((rwlock.writers, rwlock.options))
+    }
+
+    /// Adds one permit of a semaphore.
+    pub fn permit(self, semaphore: Semaphore) -> Self {
+        self.with(semaphore.into_member())
+    }
+
+    fn with(mut self, member: (QueueRef, Options)) -> Self {
+        self.members.push(member);
+        self
+    }
+
     hold_options!();
 
-    /// Acquires all names, waiting until they are available.
+    /// Acquires all members, waiting until they are available.
     ///
     /// # Errors
-    /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Busy`] and [`Error::WrongKind`] contain the name
-    /// that caused them, and [`Error::TimedOut`] contains all names. [`Error::Invalid`] is also returned for no names
-    /// or too many.
+    /// - The errors of [`Mutex::lock`], with the name that caused them. For a multi mutex, [`Error::TimedOut`] has all
+    ///   its names.
+    /// - [`Error::Invalid`] for no names, too many, or a name that one keeper has twice. No request is sent then. It is
+    ///   also returned if a member is busy because the caller holds it through another keeper.
     ///
     /// # Cancelling
-    /// The caller leaves the queue. A late grant is released in the background.
+    /// The caller leaves the queue. The members that it has, and a late grant, are released in the background.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. As with a single mutex, a Redis master that had not received
     /// a grant can grant the lock again.
-    pub async fn lock(&self) -> Result<MultiMutexGuard, Error> {
-        let request = self.options.waiting()?;
-        Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))
+    pub async fn lock(&self) -> Result<MultiLockGuard, Error> {
+        let shortest = self.members.iter().filter_map(|(_, own)| own.wait).min();
+        self.acquire(Budget::of_wait(self.options.wait.or(shortest))).await
     }
 
-    /// Makes one attempt to acquire all names, without waiting for their holders.
+    /// Makes one attempt to acquire all members, without waiting for their holders.
     ///
     /// # Errors
-    /// [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
+    /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
+    /// - [`Error::Lost`] if a member was lost before the last one was acquired.
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
-    pub async fn try_lock(&self) -> Result<MultiMutexGuard, Error> {
-        let request = self.options.trying()?;
-        Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))
+    /// The members that the caller has, and a late grant, are released in the background.
+    pub async fn try_lock(&self) -> Result<MultiLockGuard, Error> {
+        self.acquire(Budget::Try).await
     }
 
-    /// Runs `work` under all names, and cancels it if the hold is lost. See [`Mutex::run`](crate::Mutex::run).
+    /// Runs `work` under all members, and cancels it if one is lost. See [`Mutex::run`].
     ///
     /// # Errors
-    /// The errors of [`Mutex::run`](crate::Mutex::run).
+    /// The errors of [`Mutex::run`].
     ///
     /// # Cancelling
-    /// The work is dropped, and then the hold is released in the background.
+    /// The work is dropped, and then the members are released in the background.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -129,26 +182,92 @@ impl MultiMutex {
     pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
         self.lock().await?.run(work).await
     }
+
+    fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MultiLockGuard, Error>> {
+        Box::pin(async move {
+            let members = self.checked(budget)?;
+            let guards = acquire_all(&members, budget).await?;
+            Ok(MultiLockGuard(HeldSet::new(&members, guards)))
+        })
+    }
+
+    fn checked(&self, budget: Budget) -> Result<Vec<SetMember>, Error> {
+        let (mut members, mut names) = (Vec::new(), HashSet::new());
+        for (queue, own) in &self.members {
+            let (queue, request) = (queue.get()?, own.replaced_by(&self.options).request(budget)?);
+            for part in queue.target.parts() {
+                if !names.insert((Arc::as_ptr(&queue.core), &part.name)) {
+                    let detail = format!("\"{}\" is in the multi lock twice; add it only once", part.name);
+                    return Err(Error::invalid("name", detail));
+                }
+            }
+            let queue = Arc::clone(queue);
+            members.push(SetMember { queue, request });
+        }
+        check_count(names.len()).map(|()| members)
+    }
 }
 
-/// Validates, sorts and deduplicates the names.
-fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, Error> {
-    let names = names.into_iter().map(|name| keeper.core.name(name.as_ref()));
-    let names: BTreeSet<Name> = names.collect::<Result<_, _>>()?;
-    let detail = match names.len() {
-        0 => "a multi mutex needs at least one name".to_owned(),
-        1..=MAX_NAMES => return Ok(names),
-        count => {
-            format!("a multi mutex takes at most {MAX_NAMES} names, not {count}; use one name for a group of resources")
+fn check_count(count: usize) -> Result<(), Error> {
+    let detail = match count {
+        0 => "a multi lock needs at least one name".to_owned(),
+        1..=MAX_NAMES => return Ok(()),
+        _ => {
+            format!("a multi lock takes at most {MAX_NAMES} names, not {count}; use one name for a group of resources")
         }
     };
     Err(Error::invalid("name", detail))
 }
 
-/// A held [`MultiMutex`]. Dropping the guard releases all names and wakes their waiters.
+/// The holds of a multi lock.
+pub(super) struct HeldSet {
+    guards: Vec<Arc<GuardInner>>,
+    handle: HoldHandle,
+    /// One for each name.
+    owners: Vec<Owner>,
+}
+
+impl HeldSet {
+    fn new(members: &[SetMember], guards: Vec<Arc<GuardInner>>) -> Self {
+        let (mut names, mut owners) = (Vec::new(), Vec::new());
+        for SetMember { queue, .. } in members {
+            for part in queue.target.parts() {
+                for guard in guards.iter().filter(|guard| Arc::ptr_eq(guard.core(), &queue.core)) {
+                    let held = guard.hold.target().parts();
+                    if let Ok(index) = held.binary_search_by_key(&&part.name, |held| &held.name) {
+                        names.push((part.name.clone(), guard.hold.member_token(index).unwrap_or(guard.token)));
+                        owners.push(guard.hold.owner().clone());
+                    }
+                }
+            }
+        }
+        let handle = HoldHandle::of_all(&guards, names);
+        Self { guards, handle, owners }
+    }
+}
+
+impl Holds for HeldSet {
+    fn parts(&self) -> &[Arc<GuardInner>] {
+        &self.guards
+    }
+
+    fn handle(&self) -> HoldHandle {
+        self.handle.clone()
+    }
+
+    async fn release(self) -> Result<Unlocked, Error> {
+        let releases = Vec::from_iter(self.guards.into_iter().map(GuardInner::unlock));
+        let outcomes = all_of(join_all(releases).await)?;
+        let other = outcomes.into_iter().find(|outcome| *outcome != Unlocked::Freed);
+        Ok(other.unwrap_or(Unlocked::Freed))
+    }
+}
+
+/// A held [`MultiLock`]. Dropping the guard releases all members and wakes their waiters.
 ///
-/// If one name is lost, the whole guard is lost. [`unlock`](Self::unlock) and dropping release the remaining names.
-/// `unlock` returns [`Error::Lost`] if any name was missing on the server.
+/// If one member is lost, the whole guard is lost, and its deadline is the earliest of theirs.
+/// [`unlock`](Self::unlock) and dropping release the remaining members. `unlock` returns [`Error::Lost`] if any was
+/// lost, and [`Unlocked::Freed`] only if all were freed.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -161,26 +280,32 @@ fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Resul
 /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
 #[must_use = "the locks are released at once if the guard is unused"]
-pub struct MultiMutexGuard(pub(crate) Arc<GuardInner>);
+pub struct MultiLockGuard(pub(super) HeldSet);
 
-hold_methods!(MultiMutexGuard without name);
+hold_methods!(MultiLockGuard without name);
 
-impl MultiMutexGuard {
-    /// The names, sorted and without duplicates.
+impl MultiLockGuard {
+    /// The names, in the order in which they were added.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.hold.members().map(|(name, _)| name)
+        self.tokens().map(|(name, _)| name)
     }
 
-    /// The fencing token of `name`, or `None` if this guard does not hold it.
+    /// The fencing token of `name`. Send it with every write to the resource that the name protects.
     ///
-    /// Send the token with every write to the resource that the name protects.
+    /// It is `None` unless exactly one member has that name, and is exclusive. For the same name on several stores, use
+    /// [`tokens`](Self::tokens).
     #[must_use]
     pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
-        token_of(&self.0.hold, name.as_ref())
+        self.0.handle.token_of(name)
     }
 
-    /// Every name with its fencing token.
+    /// Every name with its fencing token, in the order of [`names`](Self::names). Read locks and permits have 0.
     pub fn tokens(&self) -> impl Iterator<Item = (&str, Token)> {
-        self.0.hold.members()
+        self.0.handle.tokens()
+    }
+
+    /// The owner id of each name, in the same order. One is enough to release its hold, so keep them out of logs.
+    pub fn owners(&self) -> impl Iterator<Item = &str> {
+        self.0.owners.iter().map(Owner::as_str)
     }
 }

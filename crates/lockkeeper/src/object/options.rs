@@ -18,7 +18,7 @@ use crate::service::waiting::Polling;
 /// The options of a handle. The wait limit and the lease are independent of each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
-    pub(crate) lease: Lease,
+    pub(crate) lease: Option<Lease>,
     pub(crate) wait: Option<Duration>,
     pub(crate) margin: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
@@ -34,11 +34,7 @@ pub(crate) struct Options {
 impl Options {
     /// The request of a waiting call.
     pub(crate) fn waiting(&self) -> Result<Request, Error> {
-        self.request(match self.wait {
-            None => Budget::Unlimited,
-            Some(wait) if wait.is_zero() => Budget::Try,
-            Some(wait) => Budget::Within(wait),
-        })
+        self.request(Budget::of_wait(self.wait))
     }
 
     /// The request of a call that does not wait.
@@ -46,10 +42,21 @@ impl Options {
         self.request(Budget::Try)
     }
 
-    fn request(&self, budget: Budget) -> Result<Request, Error> {
+    /// The options of a member of a multi lock, whose own options are `set`.
+    pub(super) fn replaced_by(&self, set: &Self) -> Self {
+        Self {
+            lease: set.lease.or(self.lease),
+            margin: set.margin.or(self.margin),
+            max_hold: set.max_hold.or(self.max_hold),
+            polling: set.polling.or(self.polling),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn request(&self, budget: Budget) -> Result<Request, Error> {
         Ok(Request {
             spec: HoldSpec {
-                terms: self.lease.terms(self.margin)?,
+                terms: self.lease.unwrap_or_default().terms(self.margin)?,
                 max_hold: self.max_hold,
                 candidate: self.candidate.clone(),
                 permits: 1,
@@ -67,7 +74,7 @@ macro_rules! lease_options {
     () => {
         /// Sets the lease. The default is 30 seconds, renewed every 10 seconds.
         pub const fn lease(mut self, lease: $crate::Lease) -> Self {
-            self.options.lease = lease;
+            self.options.lease = Some(lease);
             self
         }
 

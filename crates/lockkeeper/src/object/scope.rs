@@ -188,7 +188,7 @@ impl Scope {
 fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
     guard.check()?;
     guard.check_not_converting()?;
-    let (outer, inner) = (guard.hold.spec().terms.lease, options.lease);
+    let (outer, inner) = (guard.hold.spec().terms.lease, options.lease.unwrap_or_default());
     if outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration()) {
         return Ok(guard);
     }

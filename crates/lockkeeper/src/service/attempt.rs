@@ -54,6 +54,17 @@ pub(crate) enum Budget {
     Unlimited,
 }
 
+impl Budget {
+    /// The budget of a waiting call with this time limit.
+    pub(crate) const fn of_wait(wait: Option<Duration>) -> Self {
+        match wait {
+            None => Self::Unlimited,
+            Some(Duration::ZERO) => Self::Try,
+            Some(wait) => Self::Within(wait),
+        }
+    }
+}
+
 impl Request {
     /// Sets the number of permits.
     pub(crate) const fn with_permits(mut self, permits: u32) -> Self {

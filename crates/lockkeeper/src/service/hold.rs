@@ -118,10 +118,9 @@ impl Hold {
         &self.grant.attempt.spec
     }
 
-    /// The names of a multi mutex, each with its token.
-    pub(crate) fn members(&self) -> impl Iterator<Item = (&str, Token)> {
-        let names = self.target().members.iter().map(|member| member.name.as_str());
-        names.zip(self.grant.member_tokens.iter().map(|token| Token::new(*token)))
+    /// The token of the name at this index in a multi mutex. `None` for other objects.
+    pub(crate) fn member_token(&self, member: usize) -> Option<Token> {
+        self.grant.member_tokens.get(member).copied().map(Token::new)
     }
 
     /// Like [`state`](Self::state), but lost in a forked child. This is the state that users see.

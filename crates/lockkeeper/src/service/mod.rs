@@ -16,6 +16,7 @@ pub(crate) mod parking;
 mod processes;
 pub(crate) mod renewal;
 pub(crate) mod retry;
+pub(crate) mod sets;
 pub(crate) mod wait_queue;
 pub(crate) mod waiting;
 pub(crate) mod watch;
@@ -35,6 +36,7 @@ use self::meters::Meters;
 use self::parking::ParkedThread;
 use self::processes::{OwnRecord, ProcessCache};
 use self::renewal::Renewal;
+use self::sets::Searches;
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
@@ -65,6 +67,7 @@ pub(crate) struct Core {
     pub(crate) own_record: Arc<OwnRecord>,
     process_cache: Mutex<ProcessCache>,
     holder_lookups: Mutex<Vec<HolderLookup>>,
+    searches: Searches,
     /// The tasks that run work for `carry`.
     pub(crate) carried: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
@@ -211,6 +214,7 @@ impl Core {
             own_record: Arc::default(),
             process_cache: Mutex::default(),
             holder_lookups: Mutex::default(),
+            searches: Searches::default(),
             carried: Arc::default(),
             time,
             releases: Arc::default(),
@@ -256,9 +260,12 @@ impl Core {
         last_request.plus(Duration::from_millis(lease_ms))
     }
 
-    /// Starts a task with the user's work, and counts it in [`carried`](Self::carried).
-    pub(crate) fn carry(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
-        let running = self.carried.begin();
+    /// Starts a task with the user's work, and counts it in [`carried`](Self::carried) of this keeper and of `others`.
+    pub(crate) fn carry(&self, others: &[Arc<Self>], task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        let mut counts: Vec<_> = others.iter().map(|core| &core.carried).chain([&self.carried]).collect();
+        counts.sort_by_key(|count| Arc::as_ptr(count));
+        counts.dedup_by_key(|count| Arc::as_ptr(count));
+        let running: Vec<_> = counts.into_iter().map(TaskCount::begin).collect();
         self.executor.spawn_for_user(Box::pin(async move {
             task.await;
             drop(running);

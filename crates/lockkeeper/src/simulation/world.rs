@@ -215,7 +215,7 @@ impl Client {
     async fn acquire_and_release(&self, round: u64, work: Duration) {
         let queue = self.core.queue(self.kind, self.name.clone());
         let options = Options {
-            lease: Lease::renewed(LEASE),
+            lease: Some(Lease::renewed(LEASE)),
             ..Options::default()
         };
         let request = options.waiting().unwrap();

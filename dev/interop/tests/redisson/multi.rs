@@ -1,13 +1,15 @@
-//! `RedissonMultiLock` and the multi mutex, whose names are each an `RLock`. The Java driver writes a set as `a+b`.
+//! `RedissonMultiLock` and the multi lock, whose mutexes are each an `RLock`. The Java driver writes a set as `a+b`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use lockkeeper::{Error, Keeper, Lease, MultiMutex, Unlocked};
+use futures_util::future::join_all;
+use lockkeeper::{Error, Keeper, Lease, MultiLock, Unlocked};
+use lockkeeper_testkit::{RedisServer, wait_until};
 
-use super::stage::{LONG, SOON, key, soon, stage};
+use super::stage::{LONG, SOON, key, ms, soon, stage};
 
-fn several(keeper: &Keeper, names: &[&str]) -> MultiMutex {
+fn several(keeper: &Keeper, names: &[&str]) -> MultiLock {
     keeper.multi_mutex(names).lease(Lease::fixed(LONG))
 }
 
@@ -160,4 +162,74 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
     for ours in ours {
         tokio::time::timeout(SOON * 3, ours).await.expect("we get on").unwrap();
     }
+}
+
+/// Our multi lock of `{name}-a` on the shared server and `{name}-b` on `far`. Java's has the opposite order.
+async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
+    let (near, other) = (stage().keeper().await, Keeper::connect(&far.url()).await.unwrap());
+    let (a, b) = (format!("{name}-a"), format!("{name}-b"));
+    let ours = MultiLock::new().mutex(near.mutex(&a)).mutex(other.mutex(&b));
+    (ours, format!("{b}@{}+{a}", far.address()))
+}
+
+/// Each side holds one member and waits for the other. Java would do so for a minute, so we must give way.
+#[tokio::test]
+async fn we_resolve_a_deadlock_with_java_on_two_servers() {
+    let (java, far, keeper) = (stage().thread("multi-6"), RedisServer::start(), stage().keeper().await);
+    let (ours, theirs) = on_two_servers("multi-6", &far).await;
+    let blocker = keeper.mutex("multi-6-a").lock().await.unwrap();
+    let locking = java.start(format!("multi tryLock {theirs} 60000"));
+    stage().waiting("mutex", "multi-6-a", 1).await;
+    let waiting = tokio::spawn(async move { ours.lock().await });
+    wait_until("our queue entry", SOON, async || {
+        !keeper.inspect("multi-6-a").await.unwrap().waiting.is_empty()
+    })
+    .await;
+    // This hands the lock off to our waiter, past Java.
+    let token = blocker.token();
+    blocker.unlock().await.unwrap();
+
+    assert!(soon("Java to get both", locking.value::<bool>()).await);
+    // Our waiter has had the first member, and now waits for the second.
+    let observer = Keeper::connect(&far.url()).await.unwrap();
+    wait_until("our queue entry on the other server", SOON, async || {
+        !observer.inspect("multi-6-b").await.unwrap().waiting.is_empty()
+    })
+    .await;
+    java.tell(format!("multi unlock {theirs}")).await;
+    let guard = soon("both", waiting).await.unwrap().unwrap();
+    assert!(guard.token("multi-6-a") > Some(token));
+    assert!(!java.ask::<bool>(format!("multi tryLock {theirs}")).await);
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert!(java.ask::<bool>(format!("multi tryLock {theirs}")).await);
+    java.tell(format!("multi unlock {theirs}")).await;
+}
+
+#[tokio::test]
+async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
+    const ROUNDS: usize = 10;
+    let (far, inside) = (RedisServer::start(), tokio::sync::Mutex::new(()));
+    let work = async || {
+        let _alone = inside.try_lock().expect("one holder");
+        tokio::time::sleep(ms(2)).await;
+    };
+    let callers = (0..6).map(async |caller| {
+        let (ours, theirs) = on_two_servers("multi-7", &far).await;
+        let java = stage().thread(&format!("multi-7-{caller}"));
+        // Both sides start once Java has connected to the second server.
+        java.ask::<bool>(format!("multi isHeldByCurrentThread {theirs}")).await;
+        for _ in 0..ROUNDS {
+            if caller % 2 == 0 {
+                ours.run(|_| work()).await.unwrap();
+            } else {
+                let locking = java.start(format!("multi lock {theirs}"));
+                locking.value::<String>().await;
+                work().await;
+                java.tell(format!("multi unlock {theirs}")).await;
+            }
+        }
+    });
+    tokio::time::timeout(LONG * 2, join_all(callers))
+        .await
+        .expect("both sides get on");
 }

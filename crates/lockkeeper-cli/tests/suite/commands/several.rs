@@ -1,4 +1,4 @@
-//! `run` with several NAMEs: all of them are held, or none.
+//! `run` with several NAMEs: all of them are held, or none. With `--any`, one of them is.
 
 use lockkeeper_testkit::RedisServer;
 
@@ -17,6 +17,13 @@ const KINDS: [&[&str]; 6] = [
 fn try_run(server: &RedisServer, options: &[&str], names: &[&str]) -> i32 {
     let words = [&["run", "--wait", "0"], options, names, &["--", "true"]].concat();
     code(&run(server, &words))
+}
+
+/// Whether a client has subscribed to a channel of the name.
+fn is_awaited(server: &RedisServer, name: &str) -> bool {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let channels = runtime.block_on(server.pubsub_channels());
+    channels.iter().any(|channel| channel.contains(&format!("{{{name}}}")))
 }
 
 /// The options of a lock that conflicts with `kind`.
@@ -97,9 +104,7 @@ fn a_wait_that_ends_holds_none() {
         assert_ne!(show(&server, "x")["state"], "held", "{kind:?}");
         // A signal ends the wait as well.
         let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
-        if !kind.contains(&"mutex") {
-            until("the first of them", || show(&server, "x")["state"] == "held");
-        }
+        until("the wait", || is_awaited(&server, "y"));
         waiting.signal(nix::sys::signal::Signal::SIGTERM);
         assert!(!waiting.ended().0.success());
         until("its release", || show(&server, "x")["state"] != "held");
@@ -158,11 +163,45 @@ fn each_name_has_its_own_variables() {
 }
 
 #[test]
-fn options_that_need_a_single_name_are_bad_usage() {
+fn any_takes_the_name_that_is_free_or_waits_for_one() {
+    let server = RedisServer::start();
+    let names = ["gpu:0", "gpu:1"];
+    let any = |wait| {
+        let script = ["--", "sh", "-c", "echo $LOCKKEEPER_NAME ${LOCKKEEPER_TOKEN:+token}"];
+        run(
+            &server,
+            &[&["run", "--any", "--wait", wait][..], &names, &script].concat(),
+        )
+    };
+    let first = Background::start(&server, &[], "gpu:0").started();
+    assert_eq!(any("0").stdout, b"gpu:1 token\n");
+    let second = Background::start_as(&server, "run", &["--any"], &names).started();
+    assert_eq!(show(&server, "gpu:1")["state"], "held");
+
+    let refused = any("0");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(code(&refused), 75, "{refused:?}");
+    assert!(
+        message.contains("any of 2 locks, such as \"gpu:0\": held by"),
+        "{message}"
+    );
+
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| any("20s"));
+        until("the wait", || names.iter().any(|name| is_awaited(&server, name)));
+        first.finish_command();
+        assert_eq!(waiting.join().unwrap().stdout, b"gpu:0 token\n");
+    });
+    second.finish_command();
+    assert_eq!([first, second].map(|holder| holder.ended().0.code()), [Some(0); 2]);
+}
+
+#[test]
+fn options_that_do_not_suit_several_names_are_bad_usage() {
     let server = RedisServer::start();
     for (words, printed) in [
         (&["--at-least", "5m"][..], "one NAME"),
-        (&["--fixed", "--as", "fair"], "leave --fixed out"),
+        (&["--any", "--as", "fair"], "leave out --as"),
     ] {
         let words = [&["run"], words, &["a", "b", "--", "true"]].concat();
         let output = run(&server, &words);

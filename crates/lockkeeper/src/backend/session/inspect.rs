@@ -7,11 +7,12 @@ use super::snapshot::{Entry, Role, Snapshot};
 use super::store::{NameAccess, NameChange, NewEntry, Session};
 use super::{SessionEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::base::process::{Process, ProcessId};
 use crate::base::token::Token;
-use crate::engine::{Holder, Inspection, ProcessList, StepError, Target};
+use crate::engine::{Busy, Holder, Inspection, ProcessList, StepError, Target};
 
 impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
@@ -63,6 +64,15 @@ impl SessionEngine {
             tracing::debug!(?error, "cannot write the process record");
         }
     }
+}
+
+/// How a mutex would be refused. `None` if no entry is in its way.
+pub(super) fn busy_of(snapshot: &Snapshot) -> Option<Busy> {
+    let mut entries = snapshot.entries.iter().filter(|entry| !entry.has_expired()).peekable();
+    entries.peek()?;
+    Some(Busy::until(
+        entries.find_map(|entry| entry.time_left).map(whole_milliseconds),
+    ))
 }
 
 /// Inspects the entries together with the record. Fails if that is malformed.

@@ -45,7 +45,7 @@ use self::config::ConsensusConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::merging::MergeQueues;
 use self::operation::RecordWriters;
-use self::store::{Ensemble, Session, SessionFuture};
+use self::store::{Ensemble, NameChange, Session, SessionFuture};
 use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
@@ -58,9 +58,9 @@ use crate::base::task;
 use crate::engine::diagnosis::Diagnosis;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ProcessFuture, ProcessList,
-    ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture, Subscription,
-    Support, Target, Topic,
+    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, Peeked, ProcessFuture,
+    ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture,
+    Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
 
@@ -291,6 +291,17 @@ impl Engine for SessionEngine {
             Ok((names, next))
         });
         self.within(limit, page)
+    }
+
+    fn peek<'a>(&'a self, _: Lane, names: &'a [Name], limit: Duration) -> BoxFuture<'a, Vec<Peeked>> {
+        let reads: Vec<_> = names.iter().map(NameChange::of).collect();
+        let read = self.start(async move |engine| engine.session().await?.commit(&reads).await);
+        Box::pin(async move {
+            match self.within(limit, read).await {
+                Ok(read) => read.snapshots.iter().map(inspect::busy_of).map(Ok).collect(),
+                Err(error) => vec![Err(error); names.len()],
+            }
+        })
     }
 
     fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {

@@ -68,7 +68,7 @@ impl Keeper {
             options: Options {
                 // A grant can be undone only while the server keeps its idempotency key, so the caller must pick it up
                 // within that time.
-                lease: Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL)),
+                lease: Some(Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL))),
                 ..Options::default()
             },
         }

@@ -167,13 +167,23 @@ impl Semaphore {
     }
 
     async fn take(&self, permits: u32, request: Request) -> Result<SemaphorePermit, Error> {
+        self.check(permits)?;
+        let inner = self.queue.get()?.acquire(&request.with_permits(permits)).await?;
+        Ok(SemaphorePermit(inner))
+    }
+
+    /// One permit, as a member of a multi lock.
+    pub(super) fn into_member(self) -> (QueueRef, Options) {
+        (QueueRef(self.check(1).and(self.queue.0)), self.options)
+    }
+
+    fn check(&self, permits: u32) -> Result<(), Error> {
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
         operations::checked(total)?;
         if operations::at_most(permits, total.min(MAX_HELD))? == 0 {
             return Err(operations::invalid("at least one permit must be requested"));
         }
-        let inner = self.queue.get()?.acquire(&request.with_permits(permits)).await?;
-        Ok(SemaphorePermit(inner))
+        Ok(())
     }
 
     /// Sets the number of permits unless the semaphore exists, and returns whether it did.

@@ -65,6 +65,17 @@ impl WaitQueue {
     pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<GuardInner>, Error> {
         self.core.check(&self.target)?;
         let started = self.core.now();
+        let result = self.acquire_uncounted(request, started).await;
+        self.record(request.budget, self.core.clock_now().since(started), result.as_deref());
+        result
+    }
+
+    /// Like [`acquire`](Self::acquire), for one part of a call. That call checks the target and records its result.
+    pub(super) async fn acquire_uncounted(
+        self: &Arc<Self>,
+        request: &Request,
+        started: Moment,
+    ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
         // Readers and fair waiters do not wait for each other locally. The server orders them.
         let queue = if self.target.spec.has_local_queue() || request.budget == Budget::Try {
@@ -74,9 +85,7 @@ impl WaitQueue {
         };
         let result = queue.acquire_from(request, started).instrument(span).await;
         // If the keeper closed meanwhile, this drops the guard and so releases it.
-        let result = self.core.check_open().and(result);
-        self.record(request, started, &result);
-        result
+        self.core.check_open().and(result)
     }
 
     async fn acquire_from(self: &Arc<Self>, request: &Request, started: Moment) -> Result<Arc<GuardInner>, Error> {
@@ -261,15 +270,15 @@ impl WaitQueue {
     }
 
     /// Records the result of a call in the metrics and the log.
-    fn record(&self, request: &Request, started: Moment, result: &Result<Arc<GuardInner>, Error>) {
-        let (name, waited) = (&self.target.name, self.core.clock_now().since(started));
-        self.core.meters.count_call(result.as_ref().err(), waited);
+    pub(super) fn record(&self, budget: Budget, waited: Duration, result: Result<&GuardInner, &Error>) {
+        let name = &self.target.name;
+        self.core.meters.count_call(result.err(), waited);
         match result {
             Ok(guard) => {
                 let (owner, token) = (guard.hold.owner(), guard.token.get());
                 tracing::debug!(%name, %owner, token, ?waited, "lock acquired");
             }
-            Err(error) => tracing::debug!(%name, budget = ?request.budget, ?waited, %error, "lock not acquired"),
+            Err(error) => tracing::debug!(%name, ?budget, ?waited, %error, "lock not acquired"),
         }
     }
 

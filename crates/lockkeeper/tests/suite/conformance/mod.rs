@@ -2,6 +2,7 @@
 //!
 //! On the embedded engine the cases run in virtual time, so they measure and wait by tokio's clock.
 
+mod any;
 mod barrier;
 mod barrier_breaking;
 mod blocking;
@@ -19,6 +20,7 @@ mod forced;
 mod job_lock;
 mod latch;
 pub(crate) mod multi;
+mod multi_keepers;
 mod multi_leases;
 mod mutex;
 mod numbers;

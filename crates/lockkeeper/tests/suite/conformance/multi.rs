@@ -44,7 +44,7 @@ pub(super) async fn becomes_free(keeper: &Keeper, name: &str) {
 pub(super) async fn waiting(
     keeper: &Keeper,
     names: &'static [&'static str],
-) -> tokio::task::JoinHandle<Result<lockkeeper::MultiMutexGuard, Error>> {
+) -> tokio::task::JoinHandle<Result<lockkeeper::MultiLockGuard, Error>> {
     let mutex = keeper.multi_mutex(names);
     let before = keeper.round_trips();
     let waiting = spawn(async move { mutex.lock().await });
@@ -64,7 +64,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
     for name in NAMES {
         let found = second.inspect(name).await.unwrap();
         assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
-        assert_eq!(found.holders[0].owner, guard.owner());
+        assert_eq!(found.holders[0].owner, guard.owners().next().unwrap());
         assert_eq!(found.token, stage.stored_token(guard.token(name).unwrap()));
         for keeper in [&first, &second] {
             let refused = keeper.mutex(name).try_lock().await;

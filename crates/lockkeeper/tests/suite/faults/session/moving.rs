@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use futures_util::future::{OptionFuture, join_all};
-use lockkeeper::{Keeper, MutexGuard, Token};
+use lockkeeper::{Keeper, MultiLock, Token};
 use lockkeeper_testkit::{Ensemble, RedisServer, Store};
 
 use super::PATIENCE;
@@ -23,20 +23,19 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Store
     let row = Mutex::<Row>::default();
     let process = async |urls: [Option<&String>; 2]| {
         let keepers = join_all(urls.map(|url| OptionFuture::from(url.map(|url| Keeper::connect(url))))).await;
+        let mutexes = keepers
+            .iter()
+            .flatten()
+            .map(|keeper| keeper.as_ref().unwrap().mutex("order"));
+        let all = mutexes.fold(MultiLock::new(), MultiLock::mutex).wait(PATIENCE);
         for _ in 0..20 {
-            let mut guards = Vec::new();
-            for keeper in &keepers {
-                let mutex = keeper
-                    .as_ref()
-                    .map(|keeper| keeper.as_ref().unwrap().mutex("order").wait(PATIENCE));
-                let guard = OptionFuture::from(mutex.as_ref().map(lockkeeper::Mutex::lock)).await;
-                guards.push(guard.map(Result::unwrap));
-            }
+            let guard = all.lock().await.unwrap();
             let count = row.lock().unwrap().count;
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             let mut row = row.lock().unwrap();
-            for (fence, guard) in row.fences.iter_mut().zip(&guards) {
-                let token = guard.as_ref().map(MutexGuard::token);
+            let mut tokens = guard.tokens().map(|(_, token)| token);
+            for (fence, url) in row.fences.iter_mut().zip(urls) {
+                let token = url.and_then(|_| tokens.next());
                 assert!(token.is_none() || token > *fence);
                 *fence = token.or(*fence);
             }

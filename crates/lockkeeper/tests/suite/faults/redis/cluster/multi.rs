@@ -47,7 +47,10 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     for name in &names {
         let single = second.fenced_mutex(name).try_lock().await;
         assert!(matches!(single, Err(Error::Busy { .. })), "{single:?}");
-        assert_eq!(first.inspect(name).await.unwrap().holders[0].owner, all.owner());
+        assert_eq!(
+            first.inspect(name).await.unwrap().holders[0].owner,
+            all.owners().next().unwrap()
+        );
         assert_eq!(first.inspect(name).await.unwrap().token, all.token(name));
     }
     // Longer than the lease, with batches on every shard.

@@ -9,4 +9,5 @@ mod latch;
 mod multi;
 mod rwlock;
 mod semaphores;
+mod sets;
 mod wrong_kind;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Layout, MultiMutex, Unlocked};
+use lockkeeper::{Error, Keeper, Layout, MultiLock, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
@@ -11,7 +11,7 @@ use crate::fixture::{Bed, SOON, soon, spawn};
 
 const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
 
-fn several(keeper: &Keeper) -> MultiMutex {
+fn several(keeper: &Keeper) -> MultiLock {
     keeper.multi_mutex(NAMES)
 }
 
@@ -121,7 +121,7 @@ async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
     let _: u32 = bed.ask(cmd("PUBLISH").arg(channel).arg("0")).await;
     let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
     for name in NAMES {
-        let holds: u32 = bed.ask(cmd("HGET").arg(name).arg(guard.owner())).await;
+        let holds: u32 = bed.ask(cmd("HGET").arg(name).arg(guard.owners().next())).await;
         assert_eq!(holds, 1, "as Redisson's lock stores it");
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

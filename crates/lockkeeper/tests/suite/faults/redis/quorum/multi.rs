@@ -152,7 +152,9 @@ async fn a_renewal_restores_the_names_that_a_node_lost() {
     // Losing one name on a majority loses the whole hold.
     for node in 0..2 {
         bed.occupy(node, "b", None).await;
-        let _: i64 = bed.servers[node].query(cmd("HDEL").arg("b").arg(guard.owner())).await;
+        let _: i64 = bed.servers[node]
+            .query(cmd("HDEL").arg("b").arg(guard.owners().next()))
+            .await;
     }
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     drop(guard);

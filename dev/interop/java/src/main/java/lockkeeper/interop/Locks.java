@@ -11,6 +11,7 @@ import org.redisson.api.RedissonClient;
 final class Locks {
     private final RedissonClient client;
     private final Map<String, RLock> locks = new ConcurrentHashMap<>();
+    private final Map<String, RedissonClient> otherServers = new ConcurrentHashMap<>();
 
     Locks(RedissonClient client) {
         this.client = client;
@@ -19,6 +20,17 @@ final class Locks {
     /** For {@code multi} the name is that of all members, with {@code +} between them. */
     RLock get(String kind, String name) {
         return locks.computeIfAbsent(kind + " " + name, key -> make(kind, name));
+    }
+
+    /** A member of a multi lock. {@code NAME@HOST:PORT} is on another server. */
+    private RLock member(String name) {
+        String[] parts = name.split("@");
+        if (parts.length == 1) {
+            return client.getLock(name);
+        }
+        return otherServers
+                .computeIfAbsent(parts[1], address -> new Options("redis://" + address, 30_000, 300_000).connect())
+                .getLock(parts[0]);
     }
 
     private RLock make(String kind, String name) {
@@ -30,7 +42,7 @@ final class Locks {
             case "read" -> client.getReadWriteLock(name).readLock();
             case "write" -> client.getReadWriteLock(name).writeLock();
             case "multi" -> new RedissonMultiLock(
-                    Stream.of(name.split("\\+")).map(client::getLock).toArray(RLock[]::new));
+                    Stream.of(name.split("\\+")).map(this::member).toArray(RLock[]::new));
             default -> throw new UnsupportedOperationException("no kind of lock: " + kind);
         };
     }

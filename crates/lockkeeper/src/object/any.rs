@@ -1,0 +1,149 @@
+//! Any free one of several mutexes.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::hold_handle::HoldHandle;
+use super::mutex::MutexGuard;
+use super::options::{Options, lease_options};
+use crate::engine::MUTEX;
+use crate::error::Error;
+use crate::keeper::Keeper;
+use crate::service::attempt::Budget;
+use crate::service::sets::acquire_any;
+use crate::service::wait_queue::WaitQueue;
+
+/// The maximum number of names. A waiting keeper has a subscription for each.
+const MAX_NAMES: usize = 4_096;
+
+/// Any free one of up to 4,096 mutexes, such as a worker id, a GPU or a test database.
+///
+/// Each name is the ordinary [`Mutex`](crate::Mutex) of that name, with its promises and its token. The guard's
+/// [`name`](MutexGuard::name) says which one the caller got. If it only matters how many callers work at once, use a
+/// [`Semaphore`](crate::Semaphore).
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), lockkeeper::Error> {
+/// let gpus = lockkeeper::Keeper::embedded().any_mutex(["gpu:0", "gpu:1"]);
+/// let (one, other) = (gpus.lock().await?, gpus.lock().await?);
+/// assert_ne!(one.name(), other.name());
+/// assert!(gpus.try_lock().await.is_err());
+/// # Ok(()) }
+/// ```
+///
+/// # What it costs
+/// A caller first tries a random name, with one request. If that is busy, the keeper reads the others, a hundred at a
+/// time. If all are busy, it subscribes to them, and a release of any one wakes a waiter. The callers of one keeper
+/// that wait for the same names share these reads and subscriptions.
+///
+/// A timer finds the name of a crashed holder. It reads at most 200 names a second, so with 1,024 names it can be five
+/// seconds late. Waiters are not ordered, and a caller that waits for one particular name usually gets it first.
+#[derive(Clone)]
+#[must_use = "a handle does nothing until it is locked"]
+pub struct AnyMutex {
+    options: Options,
+    queues: Result<Arc<[Arc<WaitQueue>]>, Error>,
+}
+
+impl Keeper {
+    /// Returns a handle that acquires whichever of the [mutexes](Self::mutex) `names` is free.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let guard = keeper.any_mutex((0..1024).map(|id| format!("worker:{id}"))).lock().await?;
+    /// assert!(guard.name().starts_with("worker:"));
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub fn any_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> AnyMutex {
+        AnyMutex {
+            options: Options::default(),
+            queues: checked(self, names),
+        }
+    }
+}
+
+fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Result<Arc<[Arc<WaitQueue>]>, Error> {
+    let (mut queues, mut seen) = (Vec::new(), HashSet::new());
+    for name in names {
+        let name = keeper.core.name(name.as_ref())?;
+        if !seen.insert(name.clone()) {
+            let detail = format!("\"{name}\" is among the names twice; list it only once");
+            return Err(Error::invalid("name", detail));
+        }
+        if seen.len() > MAX_NAMES {
+            let detail = format!("there can be at most {MAX_NAMES} names to choose from; give each caller a part");
+            return Err(Error::invalid("name", detail));
+        }
+        queues.push(keeper.core.queue(&MUTEX, name));
+    }
+    if queues.is_empty() {
+        return Err(Error::invalid("name", "there must be at least one name to choose from"));
+    }
+    Ok(queues.into())
+}
+
+impl AnyMutex {
+    lease_options!();
+
+    /// Sets the time limit for acquiring, as [`Mutex::wait`](crate::Mutex::wait) does.
+    pub const fn wait(mut self, wait: Duration) -> Self {
+        self.options.wait = Some(wait);
+        self
+    }
+
+    /// Acquires one of the mutexes, waiting until one is free.
+    ///
+    /// # Errors
+    /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Invalid`] is also returned for no names, too many,
+    /// or a repeated one.
+    ///
+    /// # Cancelling
+    /// The caller stops waiting. A late grant is released in the background.
+    pub async fn lock(&self) -> Result<MutexGuard, Error> {
+        self.acquire(Budget::of_wait(self.options.wait)).await
+    }
+
+    /// Acquires one of the mutexes that is free now.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] if each name was found held, and the other errors of [`lock`](Self::lock).
+    ///
+    /// # Cancelling
+    /// A late grant is released in the background.
+    pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
+        self.acquire(Budget::Try).await
+    }
+
+    /// Runs `work` under one of the mutexes, like [`Mutex::run`](crate::Mutex::run). [`HoldHandle::name`] says which.
+    ///
+    /// # Errors
+    /// The errors of [`Mutex::run`](crate::Mutex::run).
+    ///
+    /// # Cancelling
+    /// The work is dropped, and then the hold is released in the background.
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
+        self.lock().await?.run(work).await
+    }
+
+    fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MutexGuard, Error>> {
+        Box::pin(async move {
+            let (queues, request) = (self.queues.clone()?, self.options.request(budget)?);
+            acquire_any(&queues, &request).await.map(MutexGuard)
+        })
+    }
+}
+
+impl fmt::Debug for AnyMutex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.queues.as_deref();
+        let names = names.map(|queues| Vec::from_iter(queues.iter().map(|queue| &queue.target.name)));
+        let mut output = f.debug_struct("AnyMutex");
+        output.field("options", &self.options).field("names", &names).finish()
+    }
+}

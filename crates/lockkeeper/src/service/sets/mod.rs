@@ -1,0 +1,113 @@
+//! Acquires [all] of several objects, or [any] one of them, through their ordinary wait queues.
+
+mod all;
+mod any;
+mod search;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use self::all::{SetMember, acquire_all};
+pub(crate) use self::any::acquire_any;
+pub(super) use self::search::Searches;
+use super::Core;
+use super::attempt::{Budget, Request};
+use super::retry::is_long_silence;
+use super::wait_queue::{GuardInner, WaitQueue};
+use crate::base::clock::Moment;
+use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::error::Error;
+
+type GuardResult = Result<Arc<GuardInner>, Error>;
+
+/// The budget of a call that uses several queues. Their keepers may have different clocks, so it runs on one of them.
+struct TimeLimit<'a> {
+    core: &'a Core,
+    budget: Budget,
+    started: Moment,
+    deadline: Moment,
+}
+
+impl<'a> TimeLimit<'a> {
+    fn start(core: &'a Core, budget: Budget) -> Self {
+        let started = core.now();
+        let deadline = match budget {
+            Budget::Within(limit) => started.plus(limit),
+            Budget::Try | Budget::Unlimited => Moment::MAX,
+        };
+        Self {
+            core,
+            budget,
+            started,
+            deadline,
+        }
+    }
+
+    fn waited(&self) -> Duration {
+        self.core.clock_now().since(self.started)
+    }
+
+    fn left(&self) -> Duration {
+        self.deadline.since(self.core.clock_now())
+    }
+
+    /// The time after `span`, or else the deadline.
+    fn after(&self, span: Duration) -> Moment {
+        self.core.clock_now().plus(span).min(self.deadline)
+    }
+
+    /// Waits for one object with the rest of the budget.
+    async fn wait_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
+        let budget = match self.budget {
+            Budget::Within(_) => Budget::Within(self.left()),
+            budget => budget,
+        };
+        if budget == Budget::Within(Duration::ZERO) {
+            return Err(self.timed_out(queue));
+        }
+        match acquire_within(queue, request, budget).await {
+            Err(Error::TimedOut { name, held_by, .. }) => Err(Error::TimedOut {
+                name,
+                waited: self.waited(),
+                held_by,
+            }),
+            result => result,
+        }
+    }
+
+    /// Makes one attempt, and waits for its reply up to the deadline.
+    async fn try_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
+        let (left, settings) = (self.left(), &queue.core.settings);
+        let attempt = acquire_within(queue, request, Budget::Try);
+        match self.core.timeout_at(self.deadline, attempt).await {
+            Some(result) => result,
+            None if is_long_silence(settings, left) => {
+                let cause = Cause::no_reply("answer", &settings.servers, left);
+                Err(StepError::possible(cause).into_error("acquiring", &queue.target))
+            }
+            None => Err(self.timed_out(queue)),
+        }
+    }
+
+    /// Whether the call goes on after a failed attempt. A wait that is too short would report an outage as contention.
+    fn outlasts(&self, error: &Error) -> bool {
+        let is_temporary = error.is_contention() || (error.is_retryable() && self.left() > NO_REPLY_AFTER * 2);
+        self.budget != Budget::Try && is_temporary
+    }
+
+    fn timed_out(&self, queue: &WaitQueue) -> Error {
+        Error::TimedOut {
+            name: queue.target.name.to_string(),
+            waited: self.waited(),
+            held_by: None,
+        }
+    }
+}
+
+async fn acquire_within(queue: &Arc<WaitQueue>, request: &Request, budget: Budget) -> GuardResult {
+    let request = Request {
+        budget,
+        ..request.clone()
+    };
+    Box::pin(queue.acquire_uncounted(&request, queue.core.now())).await
+}

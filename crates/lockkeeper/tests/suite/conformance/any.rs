@@ -1,0 +1,222 @@
+//! Any free one of several mutexes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use lockkeeper::{Error, Keeper, Lease, MultiLockGuard};
+use lockkeeper_testkit::assert_invalid;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::multi::{NAMES, is_free};
+use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+
+on_both_engines!(
+    a_hundred_callers_get_one_name_each,
+    callers_start_at_different_names,
+    the_only_free_one_of_1024_is_found_at_once,
+    a_release_of_any_name_wakes_a_waiter,
+    a_name_whose_holder_crashed_is_found,
+    waiters_share_their_reads_and_are_quiet,
+    more_callers_than_names_take_turns,
+    a_holder_that_locks_again_at_once_starves_no_waiter,
+    a_call_that_fails_leaves_nothing,
+    names_are_checked_before_anything_is_sent,
+);
+
+on_every_topology!(quorum: a_release_of_any_name_wakes_a_waiter);
+
+fn numbered(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("id:{number}")).collect()
+}
+
+async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
+    let lease = Lease::renewed(Duration::from_secs(600));
+    let sets = names
+        .chunks(100)
+        .map(async |names| keeper.multi_mutex(names).lease(lease).lock().await);
+    soon("the names", try_join_all(sets)).await.unwrap()
+}
+
+/// Waits until the keeper has sent more than `least` requests, and then none for a while.
+async fn falls_quiet(keeper: &Keeper, least: u64) {
+    until("a quiet keeper", async || {
+        let before = keeper.round_trips();
+        sleep(ms(100)).await;
+        before > least && keeper.round_trips() == before
+    })
+    .await;
+}
+
+async fn a_hundred_callers_get_one_name_each(stage: Stage) {
+    let (keepers, names) = (join_all((0..4).map(|_| stage.keeper())).await, numbered(100));
+    let mut callers = JoinSet::new();
+    for keeper in keepers.iter().cycle().take(names.len()) {
+        let ids = keeper.any_mutex(&names);
+        callers.spawn(async move { ids.lock().await.unwrap() });
+    }
+    let guards = timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
+    assert_eq!(BTreeSet::from_iter(guards.iter().map(|guard| guard.name())).len(), 100);
+    let found = keepers[0].inspect(guards[0].name()).await.unwrap();
+    assert_eq!(found.holders[0].owner, guards[0].owner());
+}
+
+async fn callers_start_at_different_names(stage: Stage) {
+    let (keeper, mut chosen) = (stage.keeper().await, BTreeSet::new());
+    for _ in 0..20 {
+        let ids = keeper.any_mutex(numbered(100));
+        chosen.insert(ids.run(async |hold| hold.name().to_owned()).await.unwrap());
+    }
+    assert!(chosen.len() > 5, "{chosen:?}");
+}
+
+async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
+    let _held = hold_all(&other, &names[1..]).await;
+    let ids = keeper.any_mutex(&names);
+    for ids in [ids.clone().wait(Duration::ZERO), ids] {
+        let (before, started) = (keeper.round_trips(), Instant::now());
+        let guard = soon("the free name", ids.lock()).await.unwrap();
+        let (requests, took) = (keeper.round_trips() - before, started.elapsed());
+        println!("{requests} requests in {took:?}");
+        assert_eq!(guard.name(), "id:0");
+        // The embedded engine runs in virtual time, which passes only if the caller waits for a timer.
+        assert!(stage.url().is_some() || took.is_zero(), "{took:?}");
+        assert!(!stage.has_sessions() || requests < 500, "{requests} requests");
+        guard.unlock().await.unwrap();
+    }
+}
+
+async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let names = numbered(6);
+    let mut held = try_join_all(names.iter().map(async |name| other.mutex(name).lock().await))
+        .await
+        .unwrap();
+    for _ in 0..3 {
+        let (ids, before) = (keeper.any_mutex(&names), keeper.round_trips());
+        let waiting = spawn(async move { ids.lock().await });
+        falls_quiet(&keeper, before + 3).await;
+        let released = held.remove(0);
+        let (name, token) = (released.name().to_owned(), released.token());
+        released.unlock().await.unwrap();
+        let guard = soon("the released name", waiting).await.unwrap().unwrap();
+        assert!(guard.name() == name && guard.token() > token, "{guard:?}");
+        held.push(guard);
+    }
+}
+
+async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
+    let _held = hold_all(&other, &names[1..]).await;
+    let crashed = other.mutex("id:0").lease(Lease::fixed(stage.ms(500)));
+    let _crashed = crashed.lock().await.unwrap();
+    let guard = soon("the expiry", keeper.any_mutex(&names).lock()).await.unwrap();
+    assert_eq!(guard.name(), "id:0");
+}
+
+async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
+    let _held = hold_all(&other, &names[1..]).await;
+    let last = other.mutex("id:0").lock().await.unwrap();
+    let (before, mut waiters) = (keeper.round_trips(), JoinSet::new());
+    for _ in 0..20 {
+        let ids = keeper.any_mutex(&names);
+        waiters.spawn(async move { ids.lock().await.unwrap() });
+    }
+    falls_quiet(&keeper, before + 1_024).await;
+    let requests = keeper.round_trips() - before;
+    println!("{requests} requests");
+    // A quorum counts the request to each node.
+    assert!(stage.may_split() || requests < 6 * 1_024, "{requests} requests");
+    last.unlock().await.unwrap();
+    let guard = soon("the released name", waiters.join_next()).await.unwrap().unwrap();
+    assert_eq!(guard.name(), "id:0");
+}
+
+async fn more_callers_than_names_take_turns(stage: Stage) {
+    let keepers = join_all((0..3).map(|_| stage.keeper())).await;
+    let users = NAMES.map(|_| tokio::sync::Mutex::new(0));
+    let callers = keepers.iter().cycle().take(12).map(async |keeper| {
+        for _ in 0..8 {
+            let guard = keeper.any_mutex(NAMES).lock().await.unwrap();
+            let index = NAMES.iter().position(|name| *name == guard.name()).unwrap();
+            let mut last_token = users[index].try_lock().expect("one holder");
+            assert!(std::mem::replace(&mut *last_token, guard.token().get()) < guard.token().get());
+            sleep(ms(2)).await;
+        }
+    });
+    timeout(ALL_ROUNDS, join_all(callers)).await.unwrap();
+    for name in NAMES {
+        until("no caller to keep a second name", async || {
+            is_free(&keepers[0], name).await
+        })
+        .await;
+    }
+}
+
+async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
+    let _held = hold_all(&other, &names[1..]).await;
+    let mutex = other.mutex("id:0");
+    let mut guard = mutex.lock().await.unwrap();
+    let ids = keeper.any_mutex(&names);
+    let rival = spawn(async move {
+        loop {
+            sleep(ms(20)).await;
+            guard.unlock().await.unwrap();
+            guard = mutex.lock().await.unwrap();
+        }
+    });
+    let guard = soon("a turn", ids.lock()).await.unwrap();
+    assert_eq!(guard.name(), "id:0");
+    rival.abort();
+}
+
+async fn a_call_that_fails_leaves_nothing(stage: Stage) {
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let _held = other.multi_mutex(NAMES).lock().await.unwrap();
+    let (ids, limit) = (keeper.any_mutex(NAMES), stage.ms(200));
+    assert_eq!(
+        ids.try_lock().await.unwrap_err().to_string(),
+        "\"a or 2 others\" is busy"
+    );
+    let late = soon("a timeout", ids.clone().wait(limit).lock()).await;
+    assert!(
+        matches!(late, Err(Error::TimedOut { waited, .. }) if waited >= limit),
+        "{late:?}"
+    );
+    assert!(timeout(limit, ids.lock()).await.is_err());
+    for name in NAMES {
+        until("no waiter", async || {
+            other.inspect(name).await.unwrap().waiting.is_empty()
+        })
+        .await;
+    }
+
+    let before = keeper.round_trips();
+    let waiting = spawn(async move { ids.lock().await });
+    falls_quiet(&keeper, before).await;
+    keeper.close().await;
+    assert_eq!(soon("the end", waiting).await.unwrap().unwrap_err(), Error::Closed);
+}
+
+async fn names_are_checked_before_anything_is_sent(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let before = keeper.round_trips();
+    for (ids, expected) in [
+        (keeper.any_mutex([""; 0]), "at least one name"),
+        (keeper.any_mutex(["a", "b", "a"]), "\"a\" is among the names twice"),
+        (
+            keeper.any_mutex((0_u64..).map(|id| id.to_string())),
+            "at most 4096 names",
+        ),
+        (keeper.any_mutex(["a", ""]), "name: it is empty"),
+    ] {
+        assert_invalid(ids.lock().await, expected);
+        assert_invalid(ids.try_lock().await, expected);
+    }
+    assert_eq!(keeper.round_trips(), before);
+}

@@ -1,0 +1,252 @@
+//! Multi locks whose members need several requests, because they differ in keeper or kind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::poll;
+use lockkeeper::{Error, HoldState, Keeper, Lease, MultiLock, Unlocked};
+use lockkeeper_testkit::assert_invalid;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::multi::{NAMES, becomes_free, is_free};
+use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+
+on_both_engines!(
+    #[needs(OtherObjects)]
+    members_of_every_kind_are_held_together,
+    a_busy_member_leaves_the_others_free,
+    the_loss_of_one_member_cancels_carried_work,
+    the_earliest_deadline_counts_and_all_are_extended,
+    a_call_that_is_dropped_at_any_point_leaves_nothing,
+    crowds_in_opposite_orders_all_finish,
+    #[needs(OtherObjects)]
+    a_set_gets_members_that_are_never_free,
+    mutexes_of_one_keeper_share_a_request,
+    one_lock_through_two_keepers_is_an_error,
+    members_are_checked_before_anything_is_sent,
+);
+
+on_every_topology!(quorum: a_busy_member_leaves_the_others_free);
+
+/// One keeper for each of [`NAMES`], and one more.
+async fn keepers(stage: &Stage) -> ([Keeper; 3], Keeper) {
+    let own = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
+    (own, stage.keeper().await)
+}
+
+fn spread(keepers: &[Keeper]) -> MultiLock {
+    let mutexes = keepers.iter().zip(NAMES).map(|(keeper, name)| keeper.mutex(name));
+    mutexes.fold(MultiLock::new(), MultiLock::mutex)
+}
+
+async fn is_awaited(keeper: &Keeper, name: &str) -> bool {
+    !keeper.inspect(name).await.unwrap().waiting.is_empty()
+}
+
+async fn members_of_every_kind_are_held_together(stage: Stage) {
+    let ([first, second, third], other) = keepers(&stage).await;
+    let all = MultiLock::new()
+        .write(first.rwlock("write"))
+        .mutex(first.mutex("mutex"))
+        .read(second.rwlock("read"))
+        .permit(third.semaphore("permit").permits(1))
+        .mutex(second.fair_mutex("fair"));
+    let guard = soon("all of them", all.lock()).await.unwrap();
+    assert!(guard.names().eq(["write", "mutex", "read", "permit", "fair"]));
+    for (name, owner) in guard.names().zip(guard.owners()) {
+        assert_eq!(other.inspect(name).await.unwrap().holders[0].owner, owner, "{name}");
+        assert_eq!(guard.token(name).is_none(), ["read", "permit"].contains(&name));
+    }
+    let found = other.inspect("mutex").await.unwrap();
+    assert_eq!(found.token, stage.stored_token(guard.token("mutex").unwrap()));
+    let tokens = Vec::from_iter(
+        guard
+            .names()
+            .filter_map(|name| Some((name.to_owned(), guard.token(name)?))),
+    );
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+
+    let again = all.try_lock().await.unwrap();
+    assert!(tokens.iter().all(|(name, token)| again.token(name) > Some(*token)));
+}
+
+async fn a_busy_member_leaves_the_others_free(stage: Stage) {
+    let (keepers, other) = keepers(&stage).await;
+    let all = spread(&keepers);
+    for busy in NAMES {
+        let (blocker, others) = (other.mutex(busy), NAMES.into_iter().filter(|name| *name != busy));
+        let blocker = soon("the blocker", blocker.lock()).await.unwrap();
+        let refused = all.try_lock().await;
+        assert!(
+            matches!(&refused, Err(Error::Busy { name, .. }) if name == busy),
+            "{refused:?}"
+        );
+        for name in others.clone() {
+            assert!(is_free(&other, name).await);
+        }
+
+        let limit = stage.ms(200);
+        let late = soon("a timeout", all.clone().wait(limit).lock()).await;
+        assert!(
+            matches!(late, Err(Error::TimedOut { waited, .. }) if waited >= limit),
+            "{late:?}"
+        );
+
+        let (waiting, before) = (all.clone(), keepers[0].round_trips());
+        let waiting = spawn(async move { waiting.lock().await });
+        until("an attempt", async || keepers[0].round_trips() >= before + 2).await;
+        for name in others {
+            let alone = soon("a name that the waiter had", other.mutex(name).lock()).await;
+            alone.unwrap().unlock().await.unwrap();
+        }
+        blocker.unlock().await.unwrap();
+        let guard = soon("all of them", waiting).await.unwrap().unwrap();
+        guard.unlock().await.unwrap();
+    }
+}
+
+async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
+    let (keepers, other) = keepers(&stage).await;
+    let all = spread(&keepers).lease(Lease::renewed(stage.ms(1_500)));
+    let (started, has_started) = oneshot::channel();
+    let work = spawn(async move {
+        all.carry(async |hold| {
+            started.send(hold).unwrap();
+            std::future::pending::<Result<(), Error>>().await
+        })
+        .await
+    });
+    let hold = soon("the start", has_started).await.unwrap();
+    assert!(keepers.iter().all(|keeper| keeper.stats().carried == 1));
+    assert!(other.force_unlock("b").await.unwrap());
+    stage.check_gone(&soon("the loss", work).await.unwrap().unwrap_err());
+    assert!(matches!(hold.state(), HoldState::Lost(_)));
+    for name in NAMES {
+        becomes_free(&other, name).await;
+    }
+}
+
+async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let fixed = |seconds| Lease::fixed(Duration::from_secs(seconds));
+    let both = MultiLock::new()
+        .mutex(first.mutex("a").lease(fixed(12)))
+        .mutex(second.mutex("b").lease(fixed(8)));
+    let guard = both.lock().await.unwrap();
+    assert!(guard.remaining().max(guard.handle().remaining()) < Duration::from_secs(8));
+    guard.extend(Duration::from_secs(60)).await.unwrap();
+    assert!(guard.remaining() > Duration::from_secs(12));
+    guard.unlock().await.unwrap();
+
+    let guard = both.lease(fixed(60)).lock().await.unwrap();
+    assert!(guard.remaining() > Duration::from_secs(12));
+}
+
+async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
+    let (keepers, other) = keepers(&stage).await;
+    let (all, blocker) = (spread(&keepers), other.mutex("c").lock().await.unwrap());
+    // The last of these outlast the time for which the caller keeps the first two names.
+    for polls in [1, 2, 3, 4, 6, 10, 20, 80] {
+        let mut call = Box::pin(all.lock());
+        for _ in 0..polls {
+            assert!(poll!(&mut call).is_pending());
+            sleep(ms(1)).await;
+        }
+        drop(call);
+        becomes_free(&other, "a").await;
+        becomes_free(&other, "b").await;
+        until("the waiter to leave", async || !is_awaited(&other, "c").await).await;
+    }
+    blocker.unlock().await.unwrap();
+    drop(soon("all of them", all.lock()).await.unwrap());
+}
+
+async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
+    let (inside, mut callers) = (Arc::new(tokio::sync::Mutex::new(())), Vec::new());
+    for caller in 0..6 {
+        let mut names = ["a", "b"];
+        names.rotate_left(caller % 2);
+        let [first, second] = [
+            stage.keeper().await.mutex(names[0]),
+            stage.keeper().await.mutex(names[1]),
+        ];
+        let (both, inside) = (MultiLock::new().mutex(first).mutex(second), Arc::clone(&inside));
+        callers.extend([(both.clone(), Arc::clone(&inside)), (both, inside)]);
+    }
+    let rounds = callers.into_iter().map(|(both, inside)| {
+        spawn(async move {
+            for _ in 0..5 {
+                let work = async |_| {
+                    let _alone = inside.try_lock().expect("one holder");
+                    sleep(ms(1)).await;
+                };
+                both.run(work).await.unwrap();
+            }
+        })
+    });
+    for finished in timeout(ALL_ROUNDS, join_all(rounds)).await.unwrap() {
+        finished.unwrap();
+    }
+}
+
+/// A fair mutex with a queue refuses every attempt that does not wait.
+async fn a_set_gets_members_that_are_never_free(stage: Stage) {
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
+        let mutex = other.fair_mutex(name);
+        spawn(async move { while mutex.run(|_| sleep(ms(40))).await.is_ok() {} })
+    });
+    until("two queues", async || {
+        is_awaited(&keeper, "a").await && is_awaited(&keeper, "b").await
+    })
+    .await;
+    let both = MultiLock::new()
+        .mutex(keeper.fair_mutex("a"))
+        .mutex(keeper.fair_mutex("b"));
+    drop(both.wait(ALL_ROUNDS).lock().await.unwrap());
+    other.close().await;
+    soon("the end of the load", join_all(load)).await;
+}
+
+async fn mutexes_of_one_keeper_share_a_request(stage: Stage) {
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let all = keeper
+        .multi_mutex(["d", "b"])
+        .mutex(other.mutex("c"))
+        .mutex(keeper.mutex("a"));
+    let guard = all.lock().await.unwrap();
+    assert!(guard.names().eq(["b", "d", "c", "a"]));
+    let owners = Vec::from_iter(guard.owners());
+    assert!(owners[0] == owners[1] && owners[0] == owners[3] && owners[0] != owners[2]);
+    for (name, token) in guard.tokens() {
+        assert_eq!(other.inspect(name).await.unwrap().token, stage.stored_token(token));
+    }
+}
+
+async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let twice = first.multi_mutex(["a", "b"]).mutex(second.mutex("b"));
+    assert_invalid(soon("an error", twice.lock()).await, "the same lock \"b\"");
+    assert_invalid(twice.try_lock().await, "the same lock \"b\"");
+    becomes_free(&first, "b").await;
+}
+
+async fn members_are_checked_before_anything_is_sent(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let (before, one) = (keeper.round_trips(), || MultiLock::new().mutex(keeper.mutex("a")));
+    let hundred = keeper.multi_mutex((0..100).map(|number| number.to_string()));
+    for (set, expected) in [
+        (MultiLock::new(), "at least one name"),
+        (one().write(keeper.rwlock("a")), "\"a\" is in the multi lock twice"),
+        (hundred.read(keeper.rwlock("a")), "at most 100 names, not 101"),
+        (one().mutex(keeper.mutex("")), "name: it is empty"),
+        (one().mutex(keeper.mutex("b").lease(Lease::fixed(ms(1)))), "lease"),
+        (one().permit(keeper.semaphore("b").permits(0)), "semaphore argument"),
+    ] {
+        assert_invalid(set.lock().await, expected);
+    }
+    assert_eq!(keeper.round_trips(), before);
+}
