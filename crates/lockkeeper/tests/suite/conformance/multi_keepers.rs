@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
-use futures_util::poll;
 use lockkeeper::{Error, HoldState, Keeper, Lease, MultiLock, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::sync::oneshot;
@@ -76,7 +76,7 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
 async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let all = spread(&keepers);
-    for busy in NAMES {
+    for (busy, keeper) in NAMES.into_iter().zip(&keepers) {
         let (blocker, others) = (other.mutex(busy), NAMES.into_iter().filter(|name| *name != busy));
         let blocker = soon("the blocker", blocker.lock()).await.unwrap();
         let refused = all.try_lock().await;
@@ -95,9 +95,9 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
             "{late:?}"
         );
 
-        let (waiting, before) = (all.clone(), keepers[0].round_trips());
+        let (waiting, before) = (all.clone(), keeper.round_trips());
         let waiting = spawn(async move { waiting.lock().await });
-        until("an attempt", async || keepers[0].round_trips() >= before + 2).await;
+        until("an attempt", async || keeper.round_trips() > before).await;
         for name in others {
             let alone = soon("a name that the waiter had", other.mutex(name).lock()).await;
             alone.unwrap().unlock().await.unwrap();
@@ -152,7 +152,7 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
     for polls in [1, 2, 3, 4, 6, 10, 20, 80] {
         let mut call = Box::pin(all.lock());
         for _ in 0..polls {
-            assert!(poll!(&mut call).is_pending());
+            assert!((&mut call).now_or_never().is_none());
             sleep(ms(1)).await;
         }
         drop(call);

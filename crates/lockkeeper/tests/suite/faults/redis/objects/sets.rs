@@ -47,9 +47,9 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned() {
         let held_back = far.proxy().on(Matcher::scripts().containing("slow")).hold_replies();
         let both = both.clone().wait(wait);
         let call = spawn(async move { both.lock().await.map(|guard| guard.state()) });
-        held_back.fired().await;
+        until("the second grant", async || far.is_locked("slow").await).await;
         until("the expiry", async || !near.is_locked("a").await).await;
-        drop(held_back);
+        held_back.release();
         match soon("the call", call).await.unwrap() {
             Err(Error::Lost(_) | Error::Unreachable { .. }) if wait.is_zero() => {}
             state => assert!(!wait.is_zero() && state == Ok(HoldState::Held), "{state:?}"),
