@@ -1,13 +1,14 @@
-//! The engine for etcd and ZooKeeper, where a majority of servers agrees on every change.
+//! The engine for etcd, ZooKeeper and PostgreSQL.
 //!
-//! Neither has scripts, and neither expires single keys. Both have sessions, ordered entries that end with their
-//! session, and watches. [`store`] describes that common ground, and the other modules build the objects on it.
+//! Each has sessions, ordered entries that end with their session, and watches; on PostgreSQL, Lockkeeper's schema
+//! provides them. [`store`] describes that common ground, and the other modules build the objects on it.
 
 mod barrier;
 pub(crate) mod config;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+mod consensus;
 mod contender;
 mod cooldown;
-mod diagnosis;
 mod draft;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
@@ -19,7 +20,10 @@ mod latch;
 mod lock;
 mod merging;
 mod operation;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod path;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
 pub(crate) mod record;
 mod reservation;
 mod restore;
@@ -27,11 +31,13 @@ mod semaphore;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 mod sweep;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod url;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -41,7 +47,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use self::config::ConsensusConfig;
+use self::config::SessionConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::merging::MergeQueues;
 use self::operation::RecordWriters;
@@ -78,12 +84,14 @@ pub(crate) struct SessionEngine {
     runtime: Handle,
     /// The id of this process, if it stores its description.
     recorded_process: Option<ProcessId>,
-    config: ConsensusConfig,
+    config: SessionConfig,
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
     closed: SetOnce<()>,
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
+    /// How many commits of contenders have added an entry.
+    enqueued: AtomicU64,
     contenders: Mutex<Contenders>,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
@@ -96,7 +104,7 @@ pub(crate) struct SessionEngine {
 impl SessionEngine {
     pub(crate) fn new(
         ensemble: Arc<dyn Ensemble>,
-        config: &ConsensusConfig,
+        config: &SessionConfig,
         recorded_process: Option<ProcessId>,
         clock: Arc<dyn Clock>,
         runtime: Handle,
@@ -116,6 +124,7 @@ impl SessionEngine {
             lost_sessions: watch::Sender::new(0),
             closed: SetOnce::new(),
             has_stored: AtomicBool::new(false),
+            enqueued: AtomicU64::new(0),
             contenders: Mutex::default(),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
@@ -188,6 +197,19 @@ impl SessionEngine {
         result
     }
 
+    /// Thousands of callers can arrive at once, and the last must not take their backlog for an outage.
+    async fn acquire_within(&self, step: Acquire, limit: Duration) -> Result<Acquired, StepError> {
+        let enqueued = self.enqueued.load(Ordering::Relaxed);
+        match self.within(limit, self.acquire(step).boxed()).await {
+            Err(error)
+                if matches!(error.cause, Cause::NoReply(..)) && self.enqueued.load(Ordering::Relaxed) > enqueued =>
+            {
+                Err(StepError::possible(Cause::Backlog))
+            }
+            result => result,
+        }
+    }
+
     async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
         let renew = |reply| ContenderStep::Renew(lease, lane, reply);
@@ -214,7 +236,7 @@ impl SessionEngine {
                 let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
                 return Ok(Reply::Renewed(join_all(replies).await));
             }
-            Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            Step::Acquire(step) => return self.acquire_within(step, limit).await.map(Reply::Acquired),
             Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }
@@ -347,7 +369,7 @@ impl Engine for SessionEngine {
     }
 
     fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
-        self.start(Self::diagnose_members)
+        self.start(async |engine| engine.ensemble.diagnose(engine.check_session().boxed()).await)
     }
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {
