@@ -1,6 +1,7 @@
 //! Polls the locks that match a pattern, for `ls`, `watch` and the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -66,8 +67,10 @@ pub struct Observation {
     pattern: String,
     limit: usize,
     every: Duration,
-    snapshot: Snapshot,
+    snapshot: Arc<Snapshot>,
     next_scan: Instant,
+    /// The names that are inspected between two scans. `None` stands for all known names.
+    focus: Option<BTreeSet<String>>,
 }
 
 impl Observation {
@@ -83,20 +86,26 @@ impl Observation {
             pattern: pattern.to_owned(),
             limit: usize::try_from(limit).unwrap_or(usize::MAX),
             every,
-            snapshot: Snapshot::default(),
+            snapshot: Arc::default(),
             next_scan: Instant::now(),
+            focus: None,
         })
     }
 
-    /// Updates the snapshot. Scans all keys if a scan is due, and otherwise inspects only the known names.
+    /// Inspects only these names between two scans. The others stay as the last scan found them.
+    pub fn focus_on(&mut self, names: BTreeSet<String>) {
+        self.focus = Some(names);
+    }
+
+    /// Updates the snapshot. Scans all keys if a scan is due, and otherwise inspects only known names.
     ///
     /// # Errors
     ///
     /// Those of [`lockkeeper::Scan::next`]. The previous snapshot is kept.
-    pub async fn poll(&mut self) -> Result<&Snapshot, Error> {
+    pub async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
         let begun = Instant::now();
         if begun >= self.next_scan {
-            self.snapshot = Snapshot::read(&self.keeper, &self.pattern, self.limit).await?;
+            self.snapshot = Arc::new(Snapshot::read(&self.keeper, &self.pattern, self.limit).await?);
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
         } else {
             self.refresh().await?;
@@ -110,7 +119,8 @@ impl Observation {
     }
 
     async fn refresh(&mut self) -> Result<(), Error> {
-        let names: Vec<_> = self.snapshot.locks.keys().cloned().collect();
+        let is_in_focus = |name: &&String| self.focus.as_ref().is_none_or(|focus| focus.contains(*name));
+        let names: Vec<_> = self.snapshot.locks.keys().filter(is_in_focus).cloned().collect();
         let mut all = Vec::new();
         for names in names.chunks(MAX_CONCURRENT_INSPECTIONS) {
             for found in join_all(names.iter().map(|name| self.keeper.inspect(name))).await {
@@ -118,7 +128,12 @@ impl Observation {
             }
         }
         all.retain(|found| found.kind.is_some());
-        self.snapshot = Snapshot::of(&self.keeper, all, self.snapshot.more).await;
+        let fresh = Snapshot::of(&self.keeper, all, self.snapshot.more).await;
+        let locks = &mut Arc::make_mut(&mut self.snapshot).locks;
+        for name in &names {
+            locks.remove(name);
+        }
+        locks.extend(fresh.locks);
         Ok(())
     }
 }
@@ -180,8 +195,8 @@ mod tests {
     async fn added_changed_and_removed_locks_are_reported() {
         let keeper = Keeper::embedded();
         let mut observation = Observation::new(keeper.clone(), "o:*", 10, INTERVAL).expect("a pattern");
-        assert_eq!(observation.poll().await.expect("a snapshot"), &Snapshot::default());
-        let mut before = Snapshot::default();
+        let mut before = observation.poll().await.expect("a snapshot").clone();
+        assert_eq!(*before, Snapshot::default());
         let mut reported = async || {
             observation.pause().await;
             let now = observation.poll().await.expect("a snapshot").clone();

@@ -5,12 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::calls::random_id;
 use super::connection::{NotificationSink, PostgresConnection};
-use super::database::{PostgresDatabase, random_id};
+use super::database::PostgresDatabase;
 use super::watch::PolledWatches;
 use crate::base::backoff::Backoff;
 use crate::engine::StepError;
@@ -18,26 +20,26 @@ use crate::engine::StepError;
 /// How long the connection stays after the last waiter.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The pause after a pooler was found. A probe can leave one of its server connections listening.
-const PROBE_INTERVAL: Duration = Duration::from_secs(60 * 60);
-
 pub(super) async fn keep_listening(database: Arc<PostgresDatabase>, watches: Arc<PolledWatches>, session: i64) {
     let mut waiters = watches.waiters.subscribe();
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+    // Each probe can leave one of a pooler's server connections listening.
+    let mut probes = Backoff::new(Duration::from_secs(60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(waiters.wait_for(|count| *count > 0).await);
-        let (mut moves, receiver) = (database.search.moves.subscribe(), Arc::clone(&watches));
+        let (mut current, receiver) = (database.search.current.subscribe(), Arc::clone(&watches));
         match listen(&database, session, Arc::new(move |message| receiver.deliver(message))).await {
             Ok(Some(mut connection)) => {
                 backoff.reset();
                 watches.set_listening(true);
                 let idle =
                     async { while timeout(IDLE_LIMIT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {} };
-                tokio::select! { () = idle => {}, () = connection.driver.closed() => {}, _ = moves.changed() => {} }
+                let moved = current.wait_for(|current| *current != connection.started).map(drop);
+                tokio::select! { () = idle => {}, () = connection.driver.closed() => {}, () = moved => {} }
             }
             Ok(None) => {
                 tracing::debug!("polling, because notifications do not arrive through this connection");
-                sleep(PROBE_INTERVAL).await;
+                sleep(probes.next()).await;
             }
             Err(error) => tracing::debug!(?error, "cannot listen for notifications"),
         }
