@@ -126,7 +126,8 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
         let ids = keeper.any_mutex(&names);
         waiters.spawn(async move { ids.lock().await.unwrap() });
     }
-    falls_quiet(&keeper, before + 1_024).await;
+    // On sessions, one request may read many names.
+    falls_quiet(&keeper, before + if stage.has_sessions() { 20 } else { 2_048 }).await;
     let requests = keeper.round_trips() - before;
     println!("{requests} requests");
     // A quorum counts the request to each node.
