@@ -4,11 +4,12 @@
 //! good. The task therefore finishes each request even if the caller is gone, ends the hold when its lease expires, and
 //! retries a removal until it is certain.
 
+mod entries;
+
 use std::future::pending;
 use std::mem::take;
 use std::slice::from_ref;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -18,15 +19,13 @@ use tokio::time::sleep;
 
 use super::SessionEngine;
 use super::reservation::Reservation;
-use super::snapshot::{Entry, Snapshot, TokenBlock};
-use super::store::{Committed, NameChange, Session, SessionFuture, WatchEvent};
+use super::snapshot::{Entry, TokenBlock};
+use super::store::{Session, SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lock;
-use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, Busy, Lane, Released, RemovalNotice, Renewed, StepError};
-use crate::error::Effect;
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
 const RESULT_TTL: Duration = Duration::from_millis(100);
@@ -317,90 +316,5 @@ impl Contender {
         // The removal goes on after a failure, so the caller's retry may find nothing.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
         Ok(Released::of((is_held && all_existed).then_some(0)))
-    }
-
-    /// Removes everything that the owner id has or may still get. Returns whether all known entries existed.
-    pub(super) async fn leave(&mut self) -> Result<bool, StepError> {
-        self.set_standing(Standing::Idle);
-        if self.is_unresolved {
-            self.session.settle().await?;
-            let snapshots = self.read_all(true).await?;
-            self.entries = self.own_entries(&snapshots);
-            self.is_unresolved = false;
-        }
-        self.remove(self.entries.clone()).await
-    }
-
-    /// Removes some entries of the owner id. Returns whether they all existed.
-    pub(super) async fn remove(&mut self, entries: Vec<Entry>) -> Result<bool, StepError> {
-        if entries.is_empty() {
-            return Ok(true);
-        }
-        let removed = self.session.remove(&entries).await;
-        // A late removal could end a hold, so these entries must never become one.
-        let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
-        let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
-        self.entries.retain(|own| !is_removed(own));
-        Ok(removed == entries.len())
-    }
-
-    /// Commits changes, and learns the entries of the owner id. The changes must cover each name that has one.
-    pub(super) async fn commit(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let committed = self.commit_in_session(changes).await;
-        let committed = committed.inspect_err(|error| self.note_failure(changes, error))?;
-        let has_added = committed.is_applied && changes.iter().any(|change| !change.add.is_empty());
-        self.engine.enqueued.fetch_add(has_added.into(), Ordering::Relaxed);
-        self.note_entries(&committed.snapshots);
-        Ok(committed)
-    }
-
-    /// Gives up the standing if a failed commit may have added entries.
-    pub(super) fn note_failure(&mut self, changes: &[NameChange], error: &StepError) {
-        if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
-            self.is_unresolved = true;
-            self.set_standing(Standing::Idle);
-        }
-    }
-
-    pub(super) fn note_entries(&mut self, snapshots: &[Snapshot]) {
-        let mut found = self.own_entries(snapshots);
-        for entry in &mut found {
-            // A known entry is kept, because a later read may lack its token.
-            if let Some(known) = self.entries.iter().find(|own| own.key == entry.key) {
-                entry.clone_from(known);
-            }
-        }
-        self.entries = found;
-    }
-
-    async fn read_all(&mut self, must_be_durable: bool) -> Result<Vec<Snapshot>, StepError> {
-        let Acquire { target, owner, .. } = &self.step;
-        let names = target.parts().iter().map(|part| &part.name);
-        let read = |name| NameChange {
-            must_be_durable,
-            ..NameChange::for_owner(name, owner)
-        };
-        let reads: Vec<_> = names.map(read).collect();
-        Ok(self.commit_in_session(&reads).await?.snapshots)
-    }
-
-    /// Commits changes, and disowns the entries that the owner id still has in a lost session.
-    ///
-    /// Those end with that session, whatever the proof of this one says. So they count as another caller's.
-    async fn commit_in_session(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let mut committed = self.session.commit(changes).await?;
-        let snapshots = committed.snapshots.iter_mut();
-        for entry in snapshots.flat_map(|snapshot| &mut snapshot.entries) {
-            if entry.belongs_to(&self.step.owner) && !self.session.has_added(entry) {
-                entry.owner = Owner::from_text(&entry.key);
-            }
-        }
-        Ok(committed)
-    }
-
-    fn own_entries(&self, snapshots: &[Snapshot]) -> Vec<Entry> {
-        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner) && self.session.has_added(entry);
-        let all = snapshots.iter().flat_map(|snapshot| &snapshot.entries);
-        all.filter(is_own).cloned().collect()
     }
 }
