@@ -31,10 +31,6 @@ pub(crate) enum Cause {
     /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
     NoReply(String, Duration),
     /// A timeout behind the keeper's own earlier requests, which the server is answering.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-        expect(dead_code, reason = "no engine has sessions")
-    )]
     Backlog,
     /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
     /// the step can be retried immediately.

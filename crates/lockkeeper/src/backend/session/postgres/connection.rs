@@ -219,7 +219,7 @@ impl PostgresConnection {
 
     /// Returns when the server was started.
     async fn check_server(&self, needs_primary: bool) -> Result<SystemTime, StepError> {
-        let facts = "SELECT version(), current_setting('server_version_num')::int4 / 10000, \
+        let facts = "SELECT pg_catalog.version(), current_setting('server_version_num')::int4 / 10000, \
             current_setting('transaction_read_only')::bool, pg_postmaster_start_time()";
         let row = self.query(facts, &[]).await?;
         let (program, major, is_read_only): (String, i32, bool) =
