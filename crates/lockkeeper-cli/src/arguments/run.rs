@@ -51,8 +51,8 @@ Both times are taken when COMMAND starts. Later renewals extend the deadline.
 
 With several NAMEs, the variables are numbered: LOCKKEEPER_NAME_1, LOCKKEEPER_TOKEN_1, LOCKKEEPER_OWNER_1, \
 LOCKKEEPER_NAME_2 and so on. Either COMMAND runs with all the locks, or it does not run and none stays held. While one \
-lock is busy, lockkeeper keeps the others for two seconds at most, so the order of the NAMEs does not matter. If one \
-lock is lost, all count as lost.
+lock is busy, lockkeeper keeps the others for two seconds at most, so the order of the NAMEs does not matter. If \
+several locks always have a queue, it may wait for ever; set --wait. If one lock is lost, all count as lost.
 
 With --any, lockkeeper acquires only one of the NAMEs, whichever is free, and LOCKKEEPER_NAME says which.
 

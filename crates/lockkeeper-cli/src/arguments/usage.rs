@@ -91,6 +91,9 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
     if run.any && (run.kind != Kind::Mutex || run.layout != Layout::Redisson || run.at_least.is_some()) {
         return Err("--any chooses among ordinary mutexes; leave out --as, --layout and --at-least");
     }
+    if run.any && run.distinct_names().len() < run.names.len() + run.named.len() {
+        return Err("--any has a NAME twice; list it only once");
+    }
     if run.at_least.is_some() && run.distinct_names().len() > 1 {
         return Err("--at-least supports only one NAME");
     }
@@ -242,6 +245,7 @@ mod tests {
             "run --as fair --at-least 5m n -- true",
             "run --permits 3 n -- true",
             "run --at-least 5m a b -- true",
+            "run --any a a -- true",
             "run --any --as fair a b -- true",
             "run --any --layout plain a b -- true",
             "run --any --at-least 5m a -- true",

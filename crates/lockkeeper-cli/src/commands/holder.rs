@@ -181,6 +181,7 @@ async fn hold_until_finished(
     promise: Promise<Result<Held, AcquireError>>,
     mut finished: oneshot::Receiver<bool>,
 ) -> (Result<Unlocked, Error>, Instant) {
+    let lease_of_several = (acquired.names.len() > 1).then(|| acquired.handle.remaining());
     let held = Held {
         environment: HoldEnvironment {
             names: acquired.names,
@@ -199,7 +200,8 @@ async fn hold_until_finished(
     }
     .unwrap_or(ran);
     // An expired lock needs no release, so do not wait much longer than the remaining lease.
-    let left = acquired.handle.remaining();
+    // If one of several locks is lost, the others may still have a whole lease.
+    let left = lease_of_several.unwrap_or_else(|| acquired.handle.remaining());
     let until = Instant::now() + left.clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
     let released = tokio::time::timeout_at(until, (acquired.release)(ran)).await;
     let released = released.unwrap_or_else(|_| {

@@ -10,6 +10,7 @@ mod listing;
 mod locking;
 pub(crate) mod object;
 mod operation;
+mod peek;
 mod process;
 mod proof;
 mod requests;
@@ -20,7 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::base::clock::{Clock, Moment};
@@ -46,6 +47,7 @@ pub(crate) use operation::{
     Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,
     Operation, Outcome, ParticipantState,
 };
+pub(crate) use peek::{Occupied, PEEK_BATCH, Peeks, peek_in_batches};
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
 pub(crate) use requests::{InFlightRequests, RenewalRecord};
@@ -53,12 +55,6 @@ pub(crate) use signal::{Channel, Notice, RemoteGrant, Seen, SignalChange, Signal
 
 /// A boxed future of an engine call.
 pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;
-
-/// The most names of one [`Engine::peek`].
-pub(crate) const MAX_PEEKED_NAMES: usize = 100;
-
-/// What [`Engine::peek`] has found under one name: `None` if it is free.
-pub(crate) type Peeked = Result<Option<Busy>, StepError>;
 
 /// A backend that stores the objects and performs atomic steps on them.
 ///
@@ -85,15 +81,19 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// A full scan returns each object that exists throughout it at least once. It may also return other names.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a>;
 
-    /// Finds out which of these mutexes are free, within `limit`. It changes nothing, and reserves none of them.
-    fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> BoxFuture<'a, Vec<Peeked>> {
-        Box::pin(join_all(names.iter().map(move |name| async move {
-            let answer = self.perform(lane, Inspect(name.clone()).into(), limit).await?;
+    /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
+    ///
+    /// Each read has `limit`. In the background it may miss the latest changes of other clients, whose signals follow.
+    fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+        peek_in_batches(names, 1, move |batch| async move {
+            let answer = self.perform(lane, Inspect(batch[0].clone()).into(), limit).await?;
             let found = answer.of::<Inspect>()?.reply;
             let holder = found.holders.first().map(|holder| holder.time_left);
             let time_left = holder.or(found.cooldown.map(Some));
-            Ok(time_left.map(|left| Busy::until(left.map(whole_milliseconds))))
-        })))
+            Ok(vec![
+                time_left.map(|left| Occupied::until(left.map(whole_milliseconds))),
+            ])
+        })
     }
 
     /// Records or looks up processes, within `limit`.

@@ -37,12 +37,15 @@ const MAX_NAMES: usize = 4_096;
 /// ```
 ///
 /// # What it costs
-/// A caller first tries a random name, with one request. If that is busy, the keeper reads the others, a hundred at a
-/// time. If all are busy, it subscribes to them, and a release of any one wakes a waiter. The callers of one keeper
-/// that wait for the same names share these reads and subscriptions.
+/// A caller first tries a random name, with one request. If that is busy, the keeper reads the others. If all are busy,
+/// it subscribes to them, and a release of any one wakes a waiter. The callers of one keeper that wait for the same
+/// names share these reads and subscriptions. On PostgreSQL the subscriptions poll, about 500 names a second in all, so
+/// with 1,024 names a waiter can be two seconds late.
 ///
-/// A timer finds the name of a crashed holder. It reads at most 200 names a second, so with 1,024 names it can be five
-/// seconds late. Waiters are not ordered, and a caller that waits for one particular name usually gets it first.
+/// A timer finds the name of a crashed holder. It reads at most 200 more names a second, so with 1,024 names it can be
+/// five seconds late.
+///
+/// Waiters are not ordered. Each is in the queue of one name, and moves to another if only that one changes hands.
 #[derive(Clone)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct AnyMutex {
@@ -101,7 +104,7 @@ impl AnyMutex {
     ///
     /// # Errors
     /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Invalid`] is also returned for no names, too many,
-    /// or a repeated one.
+    /// or a repeated one. If some names could not be read at the time limit, their error replaces [`Error::TimedOut`].
     ///
     /// # Cancelling
     /// The caller stops waiting. A late grant is released in the background.
@@ -110,6 +113,8 @@ impl AnyMutex {
     }
 
     /// Acquires one of the mutexes that is free now.
+    ///
+    /// That can take several requests, each with its own response limit. The first attempt that fails ends the call.
     ///
     /// # Errors
     /// [`Error::Busy`] if each name was found held, and the other errors of [`lock`](Self::lock).

@@ -4,7 +4,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
@@ -18,6 +18,7 @@ use super::mutex::{Mutex, MutexGuard};
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::semaphore::{Semaphore, SemaphorePermit};
 use crate::error::{Error, LossReason};
+use crate::service::wait_queue::GuardInner;
 
 /// Runs `work` in a new task, which also releases the hold.
 async fn carry_under<T, E, F>(inner: impl Holds, work: impl FnOnce(HoldHandle) -> F) -> Result<T, E>
@@ -47,14 +48,14 @@ where
 /// The result is an error if the hold was lost.
 fn spawn(inner: impl Holds, work: BoxFuture<'static, bool>) -> BoxFuture<'static, Result<(), Error>> {
     let cores = Vec::from_iter(inner.parts().iter().map(|part| Arc::clone(part.core())));
-    let (core, name) = (Arc::clone(&cores[0]), inner.parts()[0].hold.target().name.clone());
+    let name = inner.parts()[0].hold.target().name.clone();
     let (caller, held) = oneshot::channel();
     let task = async move {
         let (failed, lost) = until_lost(&inner, |_| work).await;
-        // A silent server must not withhold the result for a whole lease. The release continues in the background.
-        let limit = core.clock_now().plus(core.settings.response_limit);
-        let release = core.timeout_at(limit, inner.release()).await;
-        let held = check_held(lost, release.and_then(Result::err));
+        let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
+        drop(inner);
+        let mut errors = join_all(releases).await.into_iter().flatten();
+        let held = check_held(lost, errors.find(Error::is_lost));
         if let Err(held) = caller.send(held)
             && (held.is_err() || failed == Some(true))
         {
@@ -71,6 +72,15 @@ fn spawn(inner: impl Holds, work: BoxFuture<'static, bool>) -> BoxFuture<'static
         // Without a result, the runtime has shut down and dropped the work.
         held.await.unwrap_or(Err(Error::Lost(LossReason::KeeperClosed)))
     })
+}
+
+/// Releases one part, and returns the error if there is one within the response limit.
+///
+/// A silent server must not withhold the result for a whole lease. The release continues in the background.
+async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
+    let core = Arc::clone(part.core());
+    let limit = core.clock_now().plus(core.settings.response_limit);
+    core.timeout_at(limit, part.unlock()).await?.err()
 }
 
 /// Defines a handle's method that calls `$acquire` and carries work under the guard.

@@ -56,9 +56,12 @@ const MAX_NAMES: usize = 100;
 /// [`Scope`](crate::Scope).
 ///
 /// While a member is busy, the caller keeps the others for at most 50 ms. It then releases them, and waits for that
-/// member alone. That time doubles with each further try, up to two seconds or a tenth of a fixed lease. A server that
-/// does not reply keeps the others held for one response limit. Waiters for different sets are not ordered, so under
-/// steady load a large set waits longer than a small one.
+/// member alone. That time doubles with each further try, up to two seconds or a tenth of a fixed lease. A slow server
+/// keeps the others held for up to one response limit, so check [`remaining`](MultiLockGuard::remaining) if a fixed
+/// lease is that short.
+///
+/// Waiters for different sets are not ordered. If two members always have a queue of more than two seconds, the caller
+/// may wait for ever, so set [`wait`](Self::wait).
 ///
 /// # Mutexes of one keeper
 /// Ordinary mutexes in Redisson's layout with the same keeper and options form a *multi mutex*. One request acquires
@@ -137,8 +140,10 @@ impl MultiLock {
     /// # Errors
     /// - The errors of [`Mutex::lock`], with the name that caused them. For a multi mutex, [`Error::TimedOut`] has all
     ///   its names.
-    /// - [`Error::Invalid`] for no names, too many, or a name that one keeper has twice. No request is sent then. It is
-    ///   also returned if a member is busy because the caller holds it through another keeper.
+    /// - [`Error::Invalid`] for no names, too many, or a name that one keeper has twice. No request is sent then.
+    /// - [`Error::Invalid`] if a member is busy and the caller holds it through another keeper. A set must not have one
+    ///   object twice, even a shared one. Only a user who may inspect the name gets this error.
+    /// - [`Error::Closed`] when the call is at a member whose keeper is closed.
     ///
     /// # Cancelling
     /// The caller leaves the queue. The members that it has, and a late grant, are released in the background.
@@ -152,6 +157,8 @@ impl MultiLock {
     }
 
     /// Makes one attempt to acquire all members, without waiting for their holders.
+    ///
+    /// Each request has the response limit of its keeper, so the delays of several slow servers add up.
     ///
     /// # Errors
     /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).

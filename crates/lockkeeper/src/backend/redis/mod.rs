@@ -47,7 +47,7 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -64,11 +64,12 @@ use self::server::Server;
 use self::uptime::ServerRun;
 use crate::backend::request_on;
 use crate::base::clock::Clock;
+use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::spawn;
 use crate::engine::{
-    Acquire, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Release, SignalTable, Step,
-    StepError, StepFuture, Subscription, Support, Target, Topic,
+    Acquire, Cause, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
+    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::{Error, Refusal};
 
@@ -293,6 +294,20 @@ impl Engine for RedisEngine {
             let (background, pattern) = (Arc::clone(&self.background), pattern.clone());
             self.on_keeper(async move { listing::list(&background, position, &pattern, Instant::now() + limit).await })
                 .await
+        })
+    }
+
+    fn peek<'a>(&'a self, _: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+        peek_in_batches(names, PEEK_BATCH, move |batch| {
+            let commands = Vec::from_iter(batch.iter().map(|name| ::redis::Cmd::pttl(name.stored())));
+            let background = Arc::clone(&self.background);
+            self.on_keeper(async move {
+                let until = Instant::now() + limit;
+                let connection = background.connection(until).await?;
+                let replies = try_join_all(commands.iter().map(|command| connection.request(command, until))).await?;
+                let found = |left| (left != ::redis::Value::Int(-2)).then(|| Occupied::until(reply::time_left(&left)));
+                Ok(replies.into_iter().map(found).collect())
+            })
         })
     }
 

@@ -14,7 +14,7 @@ use crate::base::process::{Process, ProcessId};
 use crate::base::token::Token;
 use crate::engine::diagnosis::Findings;
 use crate::engine::diagnosis::Severity::Note;
-use crate::engine::{Busy, Holder, Inspection, ProcessList, StepError, Target};
+use crate::engine::{Busy, Holder, Inspection, Occupied, ProcessList, StepError, Target};
 
 impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
@@ -91,12 +91,11 @@ impl SessionEngine {
 }
 
 /// How a mutex would be refused. `None` if no entry is in its way.
-pub(super) fn busy_of(snapshot: &Snapshot) -> Option<Busy> {
+pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     let mut entries = snapshot.entries.iter().filter(|entry| !entry.has_expired()).peekable();
-    entries.peek()?;
-    Some(Busy::until(
-        entries.find_map(|entry| entry.time_left).map(whole_milliseconds),
-    ))
+    let turn = Some(entries.peek()?.position.cast_unsigned());
+    let busy = Busy::until(entries.find_map(|entry| entry.time_left).map(whole_milliseconds));
+    Some(Occupied { busy, turn })
 }
 
 /// Inspects the entries together with the record. Fails if that is malformed.

@@ -64,9 +64,9 @@ use crate::base::task;
 use crate::engine::diagnosis::Diagnosis;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, Peeked, ProcessFuture,
+    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
     ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture,
-    Subscription, Support, Target, Topic,
+    Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::Error;
 
@@ -260,8 +260,10 @@ impl SessionEngine {
         loop {
             let changed = async {
                 let session = this.start(async |engine| engine.session().await).await?;
-                let seen = session.read(&name).await?;
-                // Subscribers read after this signal, and the watch covers every later change.
+                let mut read = NameChange::of(&name);
+                read.may_lag = true;
+                let seen = session.commit_one(read).await?;
+                // Subscribers read after this signal, and see no older state. The watch covers every later change.
                 channel.set_live(true);
                 channel.signal();
                 session.watch(&seen, Vec::new()).await
@@ -315,14 +317,14 @@ impl Engine for SessionEngine {
         self.within(limit, page)
     }
 
-    fn peek<'a>(&'a self, _: Lane, names: &'a [Name], limit: Duration) -> BoxFuture<'a, Vec<Peeked>> {
-        let reads: Vec<_> = names.iter().map(NameChange::of).collect();
-        let read = self.start(async move |engine| engine.session().await?.commit(&reads).await);
-        Box::pin(async move {
-            match self.within(limit, read).await {
-                Ok(read) => read.snapshots.iter().map(inspect::busy_of).map(Ok).collect(),
-                Err(error) => vec![Err(error); names.len()],
+    fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+        peek_in_batches(names, PEEK_BATCH, move |batch| {
+            let mut reads = Vec::from_iter(batch.iter().map(NameChange::of));
+            for read in &mut reads {
+                read.may_lag = lane == Lane::Background;
             }
+            let read = self.start(async move |engine| engine.session().await?.commit(&reads).await);
+            (self.within(limit, read)).map_ok(|read| read.snapshots.iter().map(inspect::occupied).collect())
         })
     }
 

@@ -6,6 +6,8 @@
 //! - Members with long queues are never free at the same time. So the caller keeps what it has for a short time, its
 //!   *patience*, which doubles with each round. It does so only for a member that is later in an order which all
 //!   processes agree on. Otherwise two crowds could each fill the queue that the other one needs, and never advance.
+//!   That order says nothing of one name on two servers, or of interleaved names. The caller then uses its own order,
+//!   in every second round on average.
 //! - In all other cases it pauses first, for a random and growing time. That empties the queues of such crowds.
 //!
 //! Other libraries know nothing of that order. The end of the patience resolves a deadlock with them.
@@ -107,16 +109,23 @@ fn ranks(target: &Target) -> impl Iterator<Item = (bool, &str)> {
     parts.map(|part| (target.is_in_session(), part.name.stored()))
 }
 
+/// Whether all names of `one` are earlier in the common order than all names of `other`.
+fn precedes(one: &WaitQueue, other: &WaitQueue) -> bool {
+    ranks(&one.target).last() < ranks(&other.target).next()
+}
+
 /// Acquires until `held` has a guard for each member.
 async fn collect(limit: &TimeLimit<'_>, members: &[SetMember], held: &mut Vec<Arc<GuardInner>>) -> Result<(), Error> {
     let max_patience = members.iter().map(SetMember::max_patience).min().unwrap_or_default();
     let mut patience = Backoff::new(MIN_PATIENCE.min(max_patience), max_patience);
     let mut pauses = Backoff::new(MIN_PAUSE, MAX_PAUSE);
-    let (mut next, mut release_at) = (&members[0], None);
+    let is_ordered = members.is_sorted_by(|one, other| precedes(&one.queue, &other.queue));
+    let (mut next, mut release_at) = (0, None);
+    let (mut round_started, mut trusts_own_order) = (Duration::ZERO, false);
     loop {
-        let SetMember { queue, request } = next;
+        let SetMember { queue, request } = &members[next];
         let attempt = if held.is_empty() {
-            release_at = None;
+            (release_at, round_started, trusts_own_order) = (None, limit.waited(), fastrand::bool());
             Ok(limit.wait_for(queue, request).await?)
         } else {
             limit.try_for(queue, request).await
@@ -124,7 +133,10 @@ async fn collect(limit: &TimeLimit<'_>, members: &[SetMember], held: &mut Vec<Ar
         if let Err(Error::Busy { .. }) = attempt {
             check_distinct(limit, held, queue).await?;
         }
-        let is_later = |guard: &Arc<GuardInner>| ranks(&guard.queue.target).last() < ranks(&queue.target).next();
+        let is_later = |guard: &Arc<GuardInner>| {
+            let is_held = |member: &SetMember| guard.queue.is_for_same(&member.queue);
+            precedes(&guard.queue, queue) || (trusts_own_order && members[..next].iter().any(is_held))
+        };
         match attempt {
             Ok(guard) => held.push(guard),
             Err(error) if !limit.outlasts(&error) => return Err(error),
@@ -148,14 +160,16 @@ async fn collect(limit: &TimeLimit<'_>, members: &[SetMember], held: &mut Vec<Ar
             held.clear();
         }
         if held.is_empty() {
+            // The time in a queue counts towards the pause, but only a little if crowds can block each other there.
+            let queued = limit.waited().saturating_sub(round_started) / if is_ordered { 1 } else { 8 };
             // The next wait gets at least half of the time that is left.
-            let until = limit.after(pauses.next().min(limit.left() / 2));
+            let until = limit.after(pauses.next().saturating_sub(queued).min(limit.left() / 2));
             limit.core.timeout_at(until, queue.core.closes()).await;
             continue;
         }
-        let is_missing = |member: &&SetMember| !held.iter().any(|guard| guard.queue.is_for_same(&member.queue));
-        match members.iter().find(is_missing) {
-            Some(member) => next = member,
+        let is_missing = |member: &SetMember| !held.iter().any(|guard| guard.queue.is_for_same(&member.queue));
+        match members.iter().position(is_missing) {
+            Some(missing) => next = missing,
             None => return Ok(()),
         }
     }

@@ -4,14 +4,23 @@
 //! hand-offs and errors. Meanwhile it tries each name that the [search](super::search) finds free, one at a time. The
 //! first grant ends the call, and cancels the other attempt.
 
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use tokio::sync::mpsc;
 
 use super::search::Search;
 use super::{GuardResult, TimeLimit};
-use crate::engine::{Lane, MAX_PEEKED_NAMES};
+use crate::engine::Lane;
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
+
+/// How long a caller stays at first in a queue that does not move, while another does.
+const FIRST_STAY: Duration = Duration::from_secs(1);
 
 /// The queues must be those of different mutexes of one keeper, and there must be at least one.
 pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) -> GuardResult {
@@ -39,7 +48,7 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     result
 }
 
-/// Reads all names but `tried`, and tries those that are not known to be busy.
+/// Reads all names but `tried`, and tries those that are free. Those that could not be read come last.
 async fn try_others(
     limit: &TimeLimit<'_>,
     queues: &[Arc<WaitQueue>],
@@ -56,20 +65,37 @@ async fn try_others(
         }
     };
     core.timeout_at(limit.after(response_limit), released).await;
-    for batch in others.chunks(MAX_PEEKED_NAMES) {
-        let names = Vec::from_iter(batch.iter().map(|queue| queue.target.name.clone()));
-        let found = core.engine.peek(Lane::Foreground, &names, response_limit).await;
-        for (queue, found) in batch.iter().zip(found) {
-            if !matches!(found, Ok(Some(_))) {
-                match limit.try_for(queue, request).await {
-                    Err(Error::Busy { .. }) => {}
-                    result => return result,
-                }
+    let names = Vec::from_iter(others.iter().map(|queue| queue.target.name.clone()));
+    let (sender, mut candidates) = mpsc::unbounded_channel();
+    let reading = async move {
+        let (mut peeks, mut unread) = (core.engine.peek(Lane::Foreground, &names, response_limit), Vec::new());
+        while let Some((index, found)) = peeks.next().await {
+            match found {
+                Ok(Some(_)) => {}
+                Ok(None) => _ = sender.send(index),
+                Err(_) => unread.push(index),
             }
         }
+        for index in unread {
+            _ = sender.send(index);
+        }
+        drop(sender);
+        pending().await
+    };
+    let trying = async {
+        while let Some(index) = candidates.recv().await {
+            match limit.try_for(others[index], request).await {
+                Err(Error::Busy { .. }) => {}
+                result => return result,
+            }
+        }
+        let (name, time_left) = (tried.target.name.to_string(), None);
+        Err(Error::Busy { name, time_left })
+    };
+    tokio::select! {
+        result = trying => result,
+        never = reading => never,
     }
-    let (name, time_left) = (tried.target.name.to_string(), None);
-    Err(Error::Busy { name, time_left })
 }
 
 async fn wait_for_any(
@@ -79,27 +105,26 @@ async fn wait_for_any(
     request: &Request,
 ) -> GuardResult {
     let search = Search::join(queues);
-    let (mut chosen, mut lost_races) = (chosen, 0_u32);
+    let (mut chosen, mut stay) = (chosen, FIRST_STAY);
     let mut waiting = Box::pin(limit.wait_for(chosen, request));
-    loop {
-        let (queue, result) = tokio::select! {
+    let mut offered = pin!(search.try_offers(limit, request));
+    let result = loop {
+        let since = limit.core.clock_now();
+        tokio::select! {
             biased;
-            result = &mut waiting => return result,
-            tried = search.try_next(limit, request) => tried,
-        };
-        match result {
-            // The chosen name may never be released, while faster callers get each name that is. So the caller moves
-            // to the queue of such a name. It stays twice as long each time, so that it reaches the head in the end.
-            Err(Error::Busy { .. }) => {
-                lost_races = lost_races.saturating_add(1);
-                if lost_races.is_power_of_two() && !Arc::ptr_eq(queue, chosen) {
-                    chosen = queue;
-                    waiting.set(limit.wait_for(chosen, request));
-                }
-            }
-            // The wait reports an outage that lasts.
-            Err(error) if error.is_retryable() => {}
-            result => return result,
+            result = &mut waiting => break result,
+            result = &mut offered => break result,
+            () = limit.core.sleep_until(since.plus(stay)) => {}
         }
+        // The chosen name may never be released, while other callers get each name that is. So the caller moves to the
+        // queue of such a name. It stays twice as long each time, so that it reaches the head in the end.
+        if let Some(faster) = search.faster_than(chosen, since) {
+            (chosen, stay) = (faster, stay.saturating_mul(2));
+            waiting.set(limit.wait_for(chosen, request));
+        }
+    };
+    match result {
+        Err(late @ Error::TimedOut { .. }) => Err(search.failure().unwrap_or(late)),
+        result => result,
     }
 }

@@ -22,6 +22,7 @@ on_both_engines!(
     waiters_share_their_reads_and_are_quiet,
     more_callers_than_names_take_turns,
     a_holder_that_locks_again_at_once_starves_no_waiter,
+    a_standing_queue_starves_no_waiter,
     a_call_that_fails_leaves_nothing,
     names_are_checked_before_anything_is_sent,
 );
@@ -174,6 +175,22 @@ async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
     let guard = soon("a turn", ids.lock()).await.unwrap();
     assert_eq!(guard.name(), "id:0");
     rival.abort();
+}
+
+async fn a_standing_queue_starves_no_waiter(stage: Stage) {
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
+    let _held = hold_all(&other, &names[1..]).await;
+    let mut rivals = JoinSet::new();
+    for rival in join_all((0..4).map(|_| stage.keeper())).await {
+        let mutex = rival.mutex("id:0");
+        rivals.spawn(async move { while mutex.run(|_| sleep(ms(50))).await.is_ok() {} });
+    }
+    until("a queue", async || {
+        other.inspect("id:0").await.unwrap().waiting.len() > 1
+    })
+    .await;
+    let guard = soon("a turn", keeper.any_mutex(&names).lock()).await.unwrap();
+    assert_eq!(guard.name(), "id:0");
 }
 
 async fn a_call_that_fails_leaves_nothing(stage: Stage) {

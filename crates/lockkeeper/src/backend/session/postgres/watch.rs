@@ -24,6 +24,9 @@ const WAITER_INTERVAL: Duration = Duration::from_millis(100);
 const NEXT_INTERVAL: Duration = Duration::from_millis(2);
 const MOVING_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The shortest interval for the names whose watches have no entries, for each such watch. That is 500 names a second.
+const INTERVAL_PER_OBSERVER: Duration = Duration::from_millis(2);
+
 /// Only this many of a name's waiters are polled. The others cannot go on before them.
 const POLLED_PER_NAME: usize = 64;
 
@@ -64,6 +67,8 @@ pub(super) struct PolledWatches {
 struct WatchTable {
     last_number: u64,
     is_listening: bool,
+    /// The number of watches without entries.
+    observers: u32,
     names: HashMap<PolledKey, PolledName>,
     /// When the waiters are due, and the holders.
     schedules: [BTreeSet<(Instant, PolledKey)>; 2],
@@ -97,6 +102,7 @@ impl Drop for WatchRegistration<'_> {
         let Self(watches, key, watch) = self;
         watches.change_waiters(key, usize::saturating_sub);
         let mut table = lock(&watches.table);
+        table.observers -= u32::from(watch.0 == 0);
         let Some(name) = table.names.get_mut(key) else { return };
         name.watches.remove(watch);
         if name.watches.is_empty() {
@@ -143,15 +149,18 @@ impl WatchTable {
         let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
             return HOLDER_INTERVAL;
         };
+        let is_only_observed = name.watches.range((1, 0)..).next().is_none();
+        let least = INTERVAL_PER_OBSERVER * if is_only_observed { self.observers } else { 0 };
         if self.is_listening {
-            return WAITER_INTERVAL;
+            return WAITER_INTERVAL.max(least);
         }
         let ahead = name.watches.values().next().and_then(|watch| watch.entries.first());
         let is_next = name
             .holder
             .zip(ahead)
             .is_none_or(|(holder, ahead)| holder == ahead.numbers());
-        (name.moved.elapsed() / 8).clamp(if is_next { NEXT_INTERVAL } else { MOVING_INTERVAL }, WAITER_INTERVAL)
+        let shortest = if is_next { NEXT_INTERVAL } else { MOVING_INTERVAL };
+        (name.moved.elapsed() / 8).clamp(shortest, WAITER_INTERVAL).max(least)
     }
 
     /// Ends those of the name's first watches that have an event. Returns whether there were any.
@@ -212,6 +221,7 @@ impl PolledWatches {
         let (registration, overtaken) = {
             let mut table = lock(&self.table);
             table.last_number += 1;
+            table.observers += u32::from(position == 0);
             let (number, moved) = (table.last_number, Instant::now());
             let key = (name, if is_waiting { 0 } else { number });
             let polled = table.names.entry(key.clone()).or_insert_with(|| PolledName {
@@ -329,7 +339,7 @@ impl PolledWatches {
                         + if keys.is_empty() {
                             Duration::ZERO
                         } else {
-                            table.interval(&key) / 2
+                            table.interval(&key).min([WAITER_INTERVAL, HOLDER_INTERVAL][schedule]) / 2
                         }
             {
                 table.unschedule(&key);

@@ -38,6 +38,21 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
+    let [healthy, frozen] = two_beds();
+    let (first, second) = (healthy.direct().await, frozen.direct().await);
+    // Nothing renews these, so only the release can find the loss.
+    let both = MultiLock::new().mutex(first.mutex("a")).mutex(second.mutex("b"));
+    let guard = both.lease(Lease::fixed(ALL_ROUNDS)).lock().await.unwrap();
+    assert!(healthy.direct().await.force_unlock("a").await.unwrap());
+    frozen.server().freeze();
+    let carried = soon("the result", guard.carry(async |_| Ok::<_, Error>(()))).await;
+    assert!(matches!(carried, Err(Error::Lost(_))), "{carried:?}");
+    frozen.server().thaw();
+    frozen.nothing_is_left_of("b").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_expires_before_the_last_grant_is_never_returned() {
     let [near, far] = two_beds();
     let (first, second) = (near.direct().await, far.behind_proxy().await);
