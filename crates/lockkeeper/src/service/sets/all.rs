@@ -6,8 +6,8 @@
 //! - Members with long queues are never free at the same time. So the caller keeps what it has for a short time, its
 //!   *patience*, which doubles with each round. It does so only for a member that is later in an order which all
 //!   processes agree on. Otherwise two crowds could each fill the queue that the other one needs, and never advance.
-//!   That order says nothing of one name on two servers, or of interleaved names. The caller then uses its own order,
-//!   in every second round on average.
+//!   That order says nothing of one name on two servers, or of interleaved names. If pauses have not helped there, the
+//!   caller uses its own order, in every second round on average.
 //! - In all other cases it pauses first, for a random and growing time. That empties the queues of such crowds.
 //!
 //! Other libraries know nothing of that order. The end of the patience resolves a deadlock with them.
@@ -31,6 +31,9 @@ const MAX_PATIENCE: Duration = Duration::from_secs(2);
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 /// Long enough for thousands of processes to take turns. A caller gets there after losing a dozen rounds.
 const MAX_PAUSE: Duration = Duration::from_secs(8);
+
+/// After this many rounds, the pauses have dispersed a crowd. The obstacle is then a queue that never empties.
+const ROUNDS_BEFORE_OWN_ORDER: u64 = 12;
 
 /// One object of a set. The set's budget replaces that of the request.
 #[derive(Clone, Debug)]
@@ -121,11 +124,12 @@ async fn collect(limit: &TimeLimit<'_>, members: &[SetMember], held: &mut Vec<Ar
     let mut pauses = Backoff::new(MIN_PAUSE, MAX_PAUSE);
     let is_ordered = members.is_sorted_by(|one, other| precedes(&one.queue, &other.queue));
     let (mut next, mut release_at) = (0, None);
-    let (mut round_started, mut trusts_own_order) = (Duration::ZERO, false);
+    let (mut rounds, mut round_started, mut trusts_own_order) = (0, Duration::ZERO, false);
     loop {
         let SetMember { queue, request } = &members[next];
         let attempt = if held.is_empty() {
-            (release_at, round_started, trusts_own_order) = (None, limit.waited(), fastrand::bool());
+            (release_at, rounds, round_started) = (None, rounds + 1, limit.waited());
+            trusts_own_order = rounds > ROUNDS_BEFORE_OWN_ORDER && fastrand::bool();
             Ok(limit.wait_for(queue, request).await?)
         } else {
             limit.try_for(queue, request).await
