@@ -8,8 +8,6 @@ use tokio::net::TcpStream;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
-use crate::contender::Contender;
-
 /// Ends a URL that leads through a pooler, where statements cannot be prepared. Lockkeeper ignores it.
 pub(crate) const POOLED: &str = "?pgbouncer=true";
 
@@ -58,14 +56,10 @@ pub(crate) struct SqlLock {
 }
 
 impl Pool {
-    pub(crate) fn new(contender: Contender, url: &str) -> Arc<Self> {
+    pub(crate) fn new(is_advisory: bool, url: &str) -> Arc<Self> {
         Arc::new(Self {
             url: url.to_owned(),
-            statements: if contender == Contender::Advisory {
-                ADVISORY
-            } else {
-                LEASE_ROW
-            },
+            statements: if is_advisory { ADVISORY } else { LEASE_ROW },
             idle: Mutex::default(),
         })
     }

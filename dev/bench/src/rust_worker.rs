@@ -126,7 +126,7 @@ impl Client {
                 let manager = |host| LockManager::new(vec![format!("redis://{host}")]);
                 Self::Rslock(hosts.split(',').map(manager).collect())
             }
-            Contender::Advisory | Contender::LeaseRow => Self::Sql(Pool::new(contender, url)),
+            Contender::Advisory | Contender::LeaseRow => Self::Sql(Pool::new(contender == Contender::Advisory, url)),
             _ => panic!("{} is not written in Rust", contender.title()),
         }
     }

@@ -119,6 +119,25 @@ mod tests {
     use crate::error::Effect;
 
     #[test]
+    fn an_outage_counts_from_the_last_backlog() {
+        let (settings, at) = (Settings::default(), |seconds: u64| {
+            Moment::from_nanos(seconds * 1_000_000_000)
+        });
+        let silence = Cause::no_reply("answer", "host", Duration::from_secs(2));
+        let mut streak = None;
+        for (cause, sent, since) in [
+            (&silence, 1, 1),
+            (&Cause::Backlog, 3, 5),
+            (&silence, 5, 5),
+            (&silence, 7, 5),
+        ] {
+            let error = StepError::possible(cause.clone());
+            let next = FailureStreak::after(&settings, streak.take(), error, at(sent), at(sent + 2));
+            assert_eq!(streak.insert(next).since, at(since));
+        }
+    }
+
+    #[test]
     fn a_briefly_missing_reply_does_not_hide_a_refusal() {
         let (settings, now) = (Settings::default(), Moment::from_nanos(1));
         let silent_for = |millis| StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(millis)));

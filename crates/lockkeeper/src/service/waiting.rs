@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Core, Settings};
+use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{Busy, Channel, ObjectSpec, Target};
 
@@ -86,9 +87,10 @@ fn jittered(pause: Duration) -> Duration {
 pub(super) fn recheck_after(settings: &Settings, spec: &ObjectSpec, busy: Busy, live: bool) -> Duration {
     let mut cap = if spec.is_silent() {
         settings.recheck_plain
-    } else if live {
+    } else if live && spec.kind != ObjectKind::JobLock {
         settings.recheck
     } else {
+        // A job that ends within its period sends no signal, though its cooldown may end long before its lease.
         settings.recheck_unsubscribed
     };
     if let Some(again) = busy.retry_after {

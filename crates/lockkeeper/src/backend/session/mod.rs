@@ -90,8 +90,8 @@ pub(crate) struct SessionEngine {
     closed: SetOnce<()>,
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
-    /// How many commits of contenders have added an entry.
-    enqueued: AtomicU64,
+    /// How many commits of contenders were answered.
+    commits: AtomicU64,
     contenders: Mutex<Contenders>,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
@@ -124,7 +124,7 @@ impl SessionEngine {
             lost_sessions: watch::Sender::new(0),
             closed: SetOnce::new(),
             has_stored: AtomicBool::new(false),
-            enqueued: AtomicU64::new(0),
+            commits: AtomicU64::new(0),
             contenders: Mutex::default(),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
@@ -199,10 +199,10 @@ impl SessionEngine {
 
     /// Thousands of callers can arrive at once, and the last must not take their backlog for an outage.
     async fn acquire_within(&self, step: Acquire, limit: Duration) -> Result<Acquired, StepError> {
-        let enqueued = self.enqueued.load(Ordering::Relaxed);
+        let commits = self.commits.load(Ordering::Relaxed);
         match self.within(limit, self.acquire(step).boxed()).await {
             Err(error)
-                if matches!(error.cause, Cause::NoReply(..)) && self.enqueued.load(Ordering::Relaxed) > enqueued =>
+                if matches!(error.cause, Cause::NoReply(..)) && self.commits.load(Ordering::Relaxed) > commits =>
             {
                 Err(StepError::possible(Cause::Backlog))
             }

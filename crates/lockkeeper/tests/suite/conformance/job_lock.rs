@@ -14,6 +14,7 @@ on_every_stage!(
     a_run_longer_than_its_least_time_frees_at_once,
     one_of_many_begins,
     a_dropped_or_cancelled_run_starts_the_cooldown,
+    a_waiter_that_saw_the_run_starts_after_its_cooldown,
     an_overlong_run_is_cancelled_and_starts_the_cooldown,
     a_guard_that_outlives_its_lease_keeps_the_period,
     a_lost_run_can_still_be_abandoned,
@@ -137,13 +138,36 @@ async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     assert!(begin(&other).await - before >= LEAST);
 }
 
+async fn a_waiter_that_saw_the_run_starts_after_its_cooldown(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let (job, other) = (job_lock(&stage, &first, "job"), job_lock(&stage, &second, "job"));
+    let before = Instant::now();
+    let run = job.at_least(LEAST).try_start().await.unwrap().unwrap();
+    let (began, _) = tokio::join!(begin(&other), async {
+        tokio::time::sleep(LEAST / 2).await;
+        run.unlock().await.unwrap()
+    });
+    assert!(began - before >= LEAST);
+}
+
 async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
-    let ran = soon("cancelled work", job.run(|_| std::future::pending::<()>())).await;
+    // The acquire and the release are not timed, because they may have to connect.
+    let (alive, cancelled) = tokio::sync::oneshot::channel::<()>();
+    let (begins, begun) = tokio::sync::oneshot::channel();
+    let work = async move |_| {
+        let _alive = alive;
+        begins.send(Instant::now()).unwrap();
+        std::future::pending::<()>().await;
+    };
+    let (ran, worked) = tokio::join!(soon("cancelled work", job.run(work)), async {
+        cancelled.await.unwrap_err();
+        begun.await.unwrap().elapsed()
+    });
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
-    assert!(before.elapsed() < LEAST, "cancelled before the key could end");
+    assert!(worked < LEAST, "cancelled before the key could end");
     let next = begin(&job_lock(&stage, &second, "hung")).await;
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);
 }

@@ -94,7 +94,8 @@ impl Procedure {
             }
             Self::Cooldown => {
                 let job = |keeper: &Keeper| keeper.job_lock(name).at_least(LONG);
-                job(keeper).try_start().await?.expect("the first run").unlock().await?;
+                let run = job(keeper).wait(PATIENCE).try_start().await?;
+                run.expect("the first run").unlock().await?;
                 assert!(job(other).try_start().await?.is_none());
                 assert!(other.inspect(name).await?.cooldown.is_some());
             }

@@ -39,8 +39,7 @@ impl Contender {
     pub(in crate::backend::session) async fn commit(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let committed = self.commit_in_session(changes).await;
         let committed = committed.inspect_err(|error| self.note_failure(changes, error))?;
-        let has_added = committed.is_applied && changes.iter().any(|change| !change.add.is_empty());
-        self.engine.enqueued.fetch_add(has_added.into(), Ordering::Relaxed);
+        self.engine.commits.fetch_add(1, Ordering::Relaxed);
         self.note_entries(&committed.snapshots);
         Ok(committed)
     }
