@@ -38,17 +38,18 @@ async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
     let sets = names
         .chunks(100)
         .map(async |names| keeper.multi_mutex(names).lease(lease).lock().await);
-    soon("the names", try_join_all(sets)).await.unwrap()
+    timeout(ALL_ROUNDS, try_join_all(sets)).await.unwrap().unwrap()
 }
 
 /// Waits until the keeper has sent more than `least` requests, and then none for a while.
 async fn falls_quiet(keeper: &Keeper, least: u64) {
-    until("a quiet keeper", async || {
+    let is_quiet = async || {
         let before = keeper.round_trips();
         sleep(ms(100)).await;
         before > least && keeper.round_trips() == before
-    })
-    .await;
+    };
+    let quiet = timeout(ALL_ROUNDS, async { while !is_quiet().await {} });
+    quiet.await.expect("a quiet keeper");
 }
 
 async fn a_hundred_callers_get_one_name_each(stage: Stage) {
@@ -119,7 +120,9 @@ async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
 }
 
 async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
+    // On sessions each name has a watch, which is slow in a build without optimization.
+    let names = numbered(if stage.has_sessions() { 256 } else { 1_024 });
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
     let (before, mut waiters) = (keeper.round_trips(), JoinSet::new());
@@ -132,7 +135,10 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     let requests = keeper.round_trips() - before;
     println!("{requests} requests");
     // A quorum counts the request to each node.
-    assert!(stage.may_split() || requests < 6 * 1_024, "{requests} requests");
+    assert!(
+        stage.may_split() || requests < 6 * names.len() as u64,
+        "{requests} requests"
+    );
     last.unlock().await.unwrap();
     let guard = soon("the released name", waiters.join_next()).await.unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
