@@ -140,7 +140,9 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
         "{requests} requests"
     );
     last.unlock().await.unwrap();
-    let guard = soon("the released name", waiters.join_next()).await.unwrap().unwrap();
+    // The keeper may only have looked quiet, and still be subscribing.
+    let first = timeout(ALL_ROUNDS, waiters.join_next()).await.unwrap();
+    let guard = first.unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
 }
 

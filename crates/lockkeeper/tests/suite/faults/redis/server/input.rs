@@ -88,17 +88,19 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
     ];
     for (duration, expected) in accepted {
         bed.proxy().clear_log();
-        let mutex = bed.mutex(&keeper, "whole").lease(Lease::fixed(duration));
+        // A call during an unanswered release of its name would ask for the hand-off budget on top.
+        let name = format!("{duration:?}");
+        let mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(duration));
         let guard = mutex.lock().await.unwrap();
         assert!(guard.remaining() < duration);
         let log = bed.proxy().log();
         let acquire = log.iter().find(|request| is_acquire(request)).unwrap();
         let (_, numbers) = owners_and_numbers(acquire);
         assert_eq!(numbers[0], expected.to_string(), "{duration:?}");
-        let left = bed.ttl("whole").await;
+        let left = bed.ttl(&name).await;
         assert!(left <= i64::try_from(expected).unwrap(), "{left} for {duration:?}");
-        // A call during an unanswered release would count as contended, and ask for the hand-off budget on top.
-        guard.unlock().await.unwrap();
+        // An unlock would wait for its reply only as long as the lease, which is short here.
+        drop(guard);
         bed.nothing_left().await;
     }
 }
