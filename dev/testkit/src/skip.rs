@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::io::{self, Write};
+use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 /// Returns `is_installed`. If it is false, prints a notice, once for each `what`, that bypasses output capture.
@@ -46,6 +47,8 @@ pub enum Need {
     Tls,
     /// The compiler for [a server's own clock](crate::ServerBuilder::own_clock).
     CCompiler,
+    /// The program `openssl`.
+    OpenSsl,
     /// A PostgreSQL server.
     Postgres,
     /// PgBouncer, and a PostgreSQL server.
@@ -59,6 +62,7 @@ impl Need {
         match self {
             Self::Tls => crate::RedisServer::builder().can_speak_tls(),
             Self::CCompiler => is_available("a C compiler", crate::server::has_c_compiler()),
+            Self::OpenSsl => is_available("openssl", Command::new("openssl").arg("version").output().is_ok()),
             Self::Postgres => is_available("PostgreSQL", crate::postgres::has_server()),
             Self::PgBouncer => {
                 Self::Postgres.is_available() && is_available("PgBouncer", crate::postgres::has_pooler())

@@ -64,7 +64,10 @@ pub fn schema(name: &str) -> Result<String, Error> {
         include_str!("steps.sql"),
     );
     let objects = [tables, queues, steps].join("\n");
-    let (objects, grants) = (objects.replace("lockkeeper.", &format!("{quoted}.")), grants(&quoted));
+    let (objects, grants) = (
+        objects.replace("lockkeeper.", &format!("{quoted}.")),
+        grants(&quoted, "app"),
+    );
     Ok(format!(
         "-- Lockkeeper's schema. If the application has another role than the one that runs this, it also needs:
 -- {grants}
@@ -101,11 +104,11 @@ pub(crate) fn identifier(name: &str) -> Result<String, Error> {
     }
 }
 
-/// The statements that let the role `app` use a schema that it does not own.
-pub(crate) fn grants(schema: &str) -> String {
+/// The statements that let a role use a schema that it does not own.
+pub(crate) fn grants(schema: &str, role: &str) -> String {
     format!(
-        "GRANT USAGE ON SCHEMA {schema} TO app; GRANT EXECUTE ON ALL ROUTINES IN SCHEMA {schema} TO app; \
+        "GRANT USAGE ON SCHEMA {schema} TO {role}; GRANT EXECUTE ON ALL ROUTINES IN SCHEMA {schema} TO {role}; \
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.session, {schema}.entry, {schema}.record, {schema}.counter \
-         TO app; GRANT SELECT ON {schema}.holders TO app;"
+         TO {role}; GRANT SELECT ON {schema}.holders TO {role};"
     )
 }

@@ -18,6 +18,8 @@ DECLARE
     places tid[];
     names text[];
     records text[];
+    slots integer[];
+    changes lockkeeper.change[];
 BEGIN
     -- Many keepers may find the session at once, and one is enough.
     IF NOT pg_try_advisory_xact_lock(ended) OR ended = 0 OR (SELECT expires_at > 'epoch' FROM lockkeeper.session WHERE id = ended) THEN
@@ -27,14 +29,15 @@ BEGIN
     SELECT array_agg(ctid), array_agg(name) INTO places, names
     FROM (SELECT ctid, name FROM lockkeeper.entry WHERE session = ended LIMIT 100) some_entries;
     records := ARRAY(SELECT name FROM lockkeeper.record WHERE session = ended LIMIT 100);
-    PERFORM lockkeeper.lock_slots(names || records);
+    slots := lockkeeper.slots(names || records);
+    PERFORM lockkeeper.lock_slots(slots);
     WITH deleted AS (
-        DELETE FROM lockkeeper.entry WHERE ctid = ANY (places) AND session + 0 = ended
-        RETURNING 0, name, position, role
+        DELETE FROM lockkeeper.entry WHERE ctid = ANY (places) AND session + 0 = ended RETURNING name, position, role
     )
-    SELECT array_agg(deleted::lockkeeper.change) INTO result.changes FROM deleted;
+    SELECT array_agg(deleted::lockkeeper.change) INTO changes FROM deleted;
     DELETE FROM lockkeeper.record WHERE name = ANY (records) AND session = ended;
-    PERFORM lockkeeper.advance(names || records, 0);
+    PERFORM lockkeeper.advance(slots, 0);
+    result.messages := ARRAY(SELECT message FROM unnest(changes) c, unnest(lockkeeper.messages(c)) message);
     result.reply := to_json(greatest(cardinality(names), cardinality(records)) < 100);
     IF result.reply::text = 'true' THEN
         DELETE FROM lockkeeper.session
@@ -49,7 +52,7 @@ DECLARE
 BEGIN
     CASE step
     WHEN 'transact' THEN
-        result := lockkeeper.transact(request);
+        result := lockkeeper.transact(jsonb_populate_record(NULL::lockkeeper.batch, request));
     WHEN 'poll' THEN
         -- One statement, so that a grant and a missing entry are of the same instant.
         SELECT json_build_array(
@@ -86,7 +89,7 @@ BEGIN
     WHEN 'purge' THEN
         result := lockkeeper.purge(me);
     WHEN 'cool_down' THEN
-        PERFORM lockkeeper.lock_slots(ARRAY[request->>'name']);
+        PERFORM lockkeeper.lock_slots(ARRAY[lockkeeper.slot(request->>'name')]);
         INSERT INTO lockkeeper.entry AS e (session, id, owner, name, role, is_shared, position, cooldown_until)
         SELECT 0, position, owner, name, 'cooldown', false, position,
             clock_timestamp() + (request->>'ms')::bigint * interval '1 ms'
@@ -96,7 +99,7 @@ BEGIN
         ON CONFLICT (session, owner, id) DO UPDATE SET cooldown_until = greatest(e.cooldown_until, excluded.cooldown_until);
         result.reply := to_json(FOUND);
         result.needs_flush := FOUND;
-        PERFORM lockkeeper.advance(ARRAY[request->>'name'], 0);
+        PERFORM lockkeeper.advance(ARRAY[lockkeeper.slot(request->>'name')], 0);
     WHEN 'entries' THEN
         result.needs_flush := request->>'must_flush';
         result.reply := to_json(ARRAY(
@@ -118,25 +121,19 @@ BEGIN
     END CASE;
 END $$;
 
-CREATE FUNCTION lockkeeper.wake_all(changes lockkeeper.change[]) RETURNS void LANGUAGE plpgsql
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
-BEGIN
-    PERFORM lockkeeper.wake(c) FROM unnest(changes) c WHERE (SELECT true FROM lockkeeper.entry WHERE name = c.name LIMIT 1);
-END $$;
-
 -- Reads and flushes after the slots are unlocked. Locking a row writes to the log, and a flush covers all log before it.
-CREATE FUNCTION lockkeeper.finish(result lockkeeper.outcome, request jsonb, lane bigint) RETURNS json LANGUAGE plpgsql
+CREATE FUNCTION lockkeeper.finish(result lockkeeper.outcome, me bigint, lane bigint) RETURNS json LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan
 -- The client takes a lock timeout as proof that nothing was committed.
 SET lock_timeout = 0 AS $$
 DECLARE
-    me bigint := request->>'session';
+    ignored text;
 BEGIN
-    IF result.needs_snapshots THEN
-        result.reply := json_build_array(result.reply->0, result.reply->1, lockkeeper.snapshots(request->'reads', me));
+    IF result.reads IS NOT NULL THEN
+        result.reply := json_build_array(result.reply->0, result.reply->1, lockkeeper.snapshots(result.reads, me));
     END IF;
     IF result.needs_flush THEN
-        PERFORM lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane);
+        ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane));
         PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
         IF NOT FOUND THEN
             RETURN lockkeeper.gone(me);
@@ -152,7 +149,9 @@ END $$;
 -- connection, so retries would use up all connections if they could wait too.
 CREATE PROCEDURE lockkeeper.perform(step text, request jsonb, lane bigint, INOUT reply text) LANGUAGE plpgsql AS $$
 DECLARE
+    me bigint := request->>'session';
     result lockkeeper.outcome;
+    message lockkeeper.message;
     ignored text;
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -168,16 +167,18 @@ BEGIN
 
     -- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush. Another
     -- application's may, and then only one backend of a client waits for it.
-    IF result.changes <> '{}' THEN
-        IF pg_try_advisory_xact_lock(coalesce(lane, -(request->>'session')::bigint)) IS NOT FALSE THEN
+    IF result.messages <> '{}' THEN
+        IF pg_try_advisory_xact_lock(coalesce(lane, -me)) IS NOT FALSE THEN
             ignored := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
-            PERFORM lockkeeper.wake_all(result.changes);
+            FOREACH message IN ARRAY result.messages LOOP
+                ignored := pg_notify('lockkeeper_' || message.session, message.payload);
+            END LOOP;
         END IF;
         COMMIT AND CHAIN;
     END IF;
 
-    IF result.needs_snapshots OR result.needs_flush THEN
-        result.reply := lockkeeper.finish(result, request, lane);
+    IF result.reads IS NOT NULL OR result.needs_flush THEN
+        result.reply := lockkeeper.finish(result, me, lane);
         COMMIT;
     END IF;
     reply := coalesce(result.reply::text, 'null');

@@ -90,7 +90,7 @@ pub(crate) struct SessionEngine {
     closed: SetOnce<()>,
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
-    /// How many commits of contenders were answered.
+    /// How many commits of contenders and of watched names were answered.
     commits: AtomicU64,
     contenders: Mutex<Contenders>,
     merge_queues: Mutex<MergeQueues>,
@@ -263,6 +263,7 @@ impl SessionEngine {
                 let mut read = NameChange::of(&name);
                 read.may_lag = true;
                 let seen = session.commit_one(read).await?;
+                this.commits.fetch_add(1, Ordering::Relaxed);
                 // Subscribers read after this signal, and see no older state. The watch covers every later change.
                 channel.set_live(true);
                 channel.signal();

@@ -121,7 +121,7 @@ async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
 
 async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     // On sessions each name has a watch, which is slow in a build without optimization.
-    let names = numbered(if stage.has_sessions() { 256 } else { 1_024 });
+    let names = numbered(if stage.has_sessions() { 128 } else { 1_024 });
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();

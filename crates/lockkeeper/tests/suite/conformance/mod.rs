@@ -36,7 +36,12 @@ mod semaphore_counts;
 mod thousands;
 mod waiting;
 
+use lockkeeper::{Error, LossReason};
+
 use crate::fixture::Stage;
+
+/// The error for a hold that was removed on the server.
+const GONE: Error = Error::Lost(LossReason::GoneOnServer);
 
 /// Runs each named case on the embedded engine and on Redis in both layouts, and on each store with sessions.
 ///

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::multi::{NAMES, becomes_free, is_free};
-use super::{Stage, on_both_engines, on_every_topology};
+use super::{GONE, Stage, on_both_engines, on_every_topology};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
 on_both_engines!(
@@ -122,7 +122,7 @@ async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     let hold = soon("the start", has_started).await.unwrap();
     assert!(keepers.iter().all(|keeper| keeper.stats().carried == 1));
     assert!(other.force_unlock("b").await.unwrap());
-    stage.check_gone(&soon("the loss", work).await.unwrap().unwrap_err());
+    assert_eq!(soon("the loss", work).await.unwrap().unwrap_err(), GONE);
     assert!(matches!(hold.state(), HoldState::Lost(_)));
     for name in NAMES {
         becomes_free(&other, name).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 
 use super::multi::{NAMES, becomes_free, is_free, waiting};
-use super::{Stage, on_both_engines};
+use super::{GONE, Stage, on_both_engines};
 use crate::fixture::soon;
 
 on_both_engines!(
@@ -93,7 +93,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
         assert!(second.force_unlock(missing).await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
         let error = guard.unlock().await.unwrap_err();
-        stage.check_gone(&error);
+        assert_eq!(error, GONE);
         for name in NAMES {
             if error != Error::Lost(LossReason::GoneOnServer) && name != missing {
                 becomes_free(&second, name).await;

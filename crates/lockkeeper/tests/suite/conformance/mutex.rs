@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::Instant;
 
-use super::{Stage, on_every_stage, on_every_topology};
+use super::{GONE, Stage, on_every_stage, on_every_topology};
 use crate::fixture::{SOON, soon};
 
 on_every_stage!(
@@ -168,7 +168,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     assert!(next.token() > guard.token());
     // The owner that an operator saw may be gone. The current holder must keep the lock.
     assert_eq!(keeper.force_unlock_holder("forced", guard.owner()).await, Ok(false));
-    stage.check_gone(&guard.unlock().await.unwrap_err());
+    assert_eq!(guard.unlock().await.unwrap_err(), GONE);
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert_eq!(other.force_unlock_holder("forced", guard.owner()).await, Ok(true));

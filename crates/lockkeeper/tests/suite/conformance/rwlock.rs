@@ -3,7 +3,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Lease, ObjectKind, RwLock, Unlocked};
 use tokio::time::Instant;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::{GONE, Stage, on_both_engines, on_every_topology};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 
 on_both_engines!(
@@ -236,7 +236,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
     assert_eq!(operator.force_unlock("force").await, Ok(true));
     for reader in [one, other] {
-        stage.check_gone(&reader.unlock().await.unwrap_err());
+        assert_eq!(reader.unlock().await.unwrap_err(), GONE);
     }
     for by_owner in [false, true] {
         let writer = first.write().await.unwrap();
@@ -248,7 +248,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
         };
         assert_eq!(freed, Ok(true));
         let reader = soon("the reader who waited", waiting).await.unwrap();
-        stage.check_gone(&writer.unlock().await.unwrap_err());
+        assert_eq!(writer.unlock().await.unwrap_err(), GONE);
         assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
     }
 }

@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 use tokio::time::Instant;
 
 use super::rwlock::{is_busy, read, two, waits};
-use super::{Stage, on_both_engines, on_every_topology};
+use super::{GONE, Stage, on_both_engines, on_every_topology};
 use crate::fixture::{ms, soon, spawn};
 
 on_both_engines!(
@@ -119,7 +119,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     drop(reader);
     assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let other = first.read().await.unwrap();
-    stage.check_gone(&writer.downgrade().await.unwrap_err());
+    assert_eq!(writer.downgrade().await.unwrap_err(), GONE);
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
 }
 

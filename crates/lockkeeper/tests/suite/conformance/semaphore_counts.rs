@@ -7,7 +7,7 @@ use lockkeeper::{Error, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::semaphore::{counts, counts_become, with_permits};
-use super::{Stage, on_both_engines};
+use super::{GONE, Stage, on_both_engines};
 use crate::fixture::{soon, spawn};
 
 on_both_engines!(
@@ -159,7 +159,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(semaphore.remove().await, Ok(true));
     assert_eq!(semaphore.remove().await, Ok(false));
     assert_eq!(soon("the loss", renewed.lost()).await, LossReason::GoneOnServer);
-    stage.check_gone(&held.unlock().await.unwrap_err());
+    assert_eq!(held.unlock().await.unwrap_err(), GONE);
     drop(renewed);
     // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
@@ -176,7 +176,7 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let permit = semaphore.acquire().await.unwrap();
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
     counts_become(&semaphore, (0, 0, 0)).await;
-    stage.check_gone(&permit.unlock().await.unwrap_err());
+    assert_eq!(permit.unlock().await.unwrap_err(), GONE);
     assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use lockkeeper::{Keeper, Lease};
-use lockkeeper_testkit::{Need, RedisServer, Relay, Store, needs};
+use lockkeeper_testkit::{Need, RedisServer, Relay, Store, needs, wait_until};
 
 use crate::fixture::{SessionStore, Site};
 
@@ -30,9 +30,12 @@ async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, re
     assert_eq!((report.freed.len(), report.unconfirmed.len()), expected);
 
     relay.iter().for_each(Relay::release);
-    for number in [0, count / 2, count - 1] {
-        drop(other.mutex(name(number)).wait(PATIENCE).lock().await.unwrap());
-    }
+    // If any release were left, the keeper would retry it for minutes after the server is gone.
+    wait_until("all releases", PATIENCE, async || {
+        let first = other.scan("order:*").unwrap().next().await;
+        matches!(first, Ok(None))
+    })
+    .await;
     drop(guards);
 }
 

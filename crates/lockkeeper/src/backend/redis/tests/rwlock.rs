@@ -228,7 +228,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
             owner(),
             Some(Waiting {
                 waited: 5_000,
-                grace: 1,
+                grace: 60_000,
             }),
         );
         stage.granted(&asking(&write, &one.writing())).await;

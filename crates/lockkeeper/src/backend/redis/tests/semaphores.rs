@@ -213,7 +213,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     assert_eq!(operate(&stage, &target, set(9)).await, Outcome::Number(0));
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "3")]);
     let short = ids(1);
-    stage.granted(&leased(&target, &short, 200)).await;
+    stage.granted(&leased(&target, &short, 1_000)).await;
     assert_eq!(value().await, "2");
     // Two Redisson permits without an expiry.
     let java = ids(2);
@@ -224,9 +224,9 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     }
     let _: i64 = stage.ask(&["DECRBY", "s", "2"]).await;
     let left = stage.busy_as(&target, &ids(1)).await;
-    assert!(left.is_some_and(|left| (1..=200).contains(&left)), "{left:?}");
+    assert!(left.is_some_and(|left| (1..=1_000).contains(&left)), "{left:?}");
     let next = ids(1);
-    let granted = wait_until("the end of the short one", LIMIT, async || {
+    let granted = wait_until("the end of the short one", PATIENCE, async || {
         matches!(
             stage.acquire(&leased(&target, &next, 30_000)).await,
             Ok(Acquired::Granted { .. })

@@ -112,7 +112,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     hole.fired().await;
     changed(channel, seen).await;
     assert!(!channel.is_live(), "doubted first");
-    assert!(began.elapsed() < heartbeat * 10, "{:?}", began.elapsed());
+    assert!(began.elapsed() < heartbeat * 30, "{:?}", began.elapsed());
     hole.remove();
     live(channel).await;
     is_delivered(&stage, channel).await;

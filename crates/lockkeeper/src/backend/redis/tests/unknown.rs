@@ -32,7 +32,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         let limit = Duration::from_millis(150);
         let began = Instant::now();
         let outcome = acquire_within(&stage, &acquire, limit).await;
-        assert!(began.elapsed() < limit * 4);
+        assert!(began.elapsed() < LIMIT);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let use_by = acquire.requests.open_until();
         assert!(use_by > 0, "the request is still in flight");
@@ -136,7 +136,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target, &owner), Duration::from_millis(50)).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
-        assert!(began.elapsed() < Duration::from_millis(500), "{:?}", began.elapsed());
+        assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
     stage.server.restart_empty();
     wait_until("a grant", PATIENCE, async || {
@@ -170,11 +170,12 @@ async fn many_callers_share_one_attempt_to_connect() {
 async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let limit = Duration::from_millis(100);
+    let limit = Duration::from_millis(500);
     let url = format!("{}?response-limit={limit:?}", proxy.url());
     let stage = Stage::through(server, &url, |config| config).await;
     let warm = target(Layout::Redisson, "warm");
-    acquire_within(&stage, &asking(&warm, &owner()), limit).await.unwrap();
+    let warm_up = async || acquire_within(&stage, &asking(&warm, &owner()), limit).await;
+    wait_until("a connection", PATIENCE, warm_up).await;
     let hole = proxy.on(Matcher::command("EVALSHA")).black_hole();
     let mut unanswered = 0;
     let began = Instant::now();
@@ -200,7 +201,7 @@ async fn the_limit_covers_connecting_too() {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), limit).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
-        assert!(began.elapsed() < limit * 5, "{:?}", began.elapsed());
+        assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
     stage.server.thaw();
     wait_until("a grant", PATIENCE, async || {

@@ -98,10 +98,12 @@ pub(super) const PRIMARY_ADVICE: &str =
     "name the primary in the URL, or all servers, as in postgres://one,two/database";
 
 pub(super) fn rights_advice(config: &PostgresConfig) -> String {
-    let (name, grants) = (&config.schema, grants(&config.quoted_schema));
+    let (name, user) = (&config.schema, config.session.options.login.user.as_deref());
+    let role = format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""));
     format!(
-        "let an administrator run the SQL that `lockkeeper schema {name}` prints, and then, with this role for app: \
-         {grants}"
+        "if the schema is missing, let an administrator run the SQL that `lockkeeper schema {name}` prints; this role \
+         then needs: {}",
+        grants(&config.quoted_schema, &role)
     )
 }
 

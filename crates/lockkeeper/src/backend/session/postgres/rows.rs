@@ -100,14 +100,15 @@ impl EntryRow {
 pub(super) struct SnapshotRow {
     revision: Option<u64>,
     record: Option<(u64, String)>,
-    entries: Option<Vec<EntryRow>>,
+    entries: Vec<EntryRow>,
 }
 
 impl SnapshotRow {
     pub(super) fn into_snapshot(self, name: &Name) -> Snapshot {
-        let (escaped, rows) = (escape(name.as_str()), self.entries.into_iter().flatten());
+        let (escaped, rows) = (escape(name.as_str()), self.entries.into_iter());
         let mut entries: Vec<_> = rows.map(|row| row.into_entry(&escaped)).collect();
         entries.sort_by(|one, other| (one.position, &one.key).cmp(&(other.position, &other.key)));
+        entries.dedup_by(|one, other| one.key == other.key);
         let record = |(version, text): (_, String)| ObjectRecord {
             text: unescape(&text),
             version,

@@ -81,11 +81,14 @@ impl PostgresSession {
         })
     }
 
-    /// Marks the session as gone if a call has found that it is.
-    fn note_error(&self, error: &StepError) {
-        if *error == session_gone() {
-            self.proof.mark_gone();
-        }
+    /// Runs a call, and marks the session as gone if the call finds that it is.
+    fn checked<'a, T>(&'a self, call: impl Future<Output = Result<T, StepError>> + Send + 'a) -> SessionFuture<'a, T> {
+        let check = |error: &StepError| {
+            if *error == session_gone() {
+                self.proof.mark_gone();
+            }
+        };
+        call.inspect_err(check).boxed()
     }
 
     /// Commits, and then removes the dead entries that it has found. So a dead holder never makes a name look busy.
@@ -120,10 +123,10 @@ impl PostgresSession {
             let mut request = TransactRequest::of(Some(self.id), changes, next_id);
             let generation = self.generation.load(Ordering::Relaxed);
             request.generation = (!request.is_read()).then_some(generation);
-            match self.database.queue(request.may_flush()).transact(request).await {
+            match (self.checked(self.database.queue(request.may_flush()).transact(request))).await {
                 // The failure of another caller has ended the generation.
                 Err(error) if error == SETTLED && generation < self.generation.load(Ordering::Relaxed) => {}
-                reply => break reply.inspect_err(|error| self.note_error(error))?,
+                reply => break reply?,
             }
         };
         for change in changes.iter().filter(|_| reply.is_applied) {
@@ -255,21 +258,16 @@ impl Session for PostgresSession {
     }
 
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
-        self.list_entries().boxed()
+        self.checked(self.list_entries())
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
-        Box::pin(async {
-            let sent = Moment::of(&*self.clock);
-            let expired = self
-                .database
-                .heartbeats
-                .step::<Vec<_>>("heartbeat", json!({ "session": self.id }))
-                .await;
-            let expired = expired.inspect_err(|error| self.note_error(error))?;
-            expired
-                .into_iter()
-                .for_each(|session| drop(self.database.expire(session)));
+        self.checked(async {
+            let (sent, request) = (Moment::of(&*self.clock), json!({ "session": self.id }));
+            let expired: Vec<_> = self.database.heartbeats.step("heartbeat", request).await?;
+            for session in expired {
+                self.database.expire(session);
+            }
             self.proof.confirm(sent);
             Ok(())
         })
@@ -280,9 +278,7 @@ impl Session for PostgresSession {
     }
 
     fn settle(&self) -> SessionFuture<'_, ()> {
-        self.raise_generation()
-            .inspect_err(|error| self.note_error(error))
-            .boxed()
+        self.checked(self.raise_generation())
     }
 
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
@@ -294,7 +290,7 @@ impl Session for PostgresSession {
         } = RowKey::of(entry);
         let request =
             json!({ "session": session, "id": id, "owner": owner, "name": name, "ms": whole_milliseconds(length) });
-        self.database.flushed.step("cool_down", request).boxed()
+        self.checked(self.database.flushed.step("cool_down", request))
     }
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {

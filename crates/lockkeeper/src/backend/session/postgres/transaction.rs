@@ -1,6 +1,6 @@
 //! The request of the step `transact`, which carries the transactions of several callers.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::mem::take;
 
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ pub(super) struct TransactRequest {
     /// The largest number of calls that add entries under one name.
     turns: usize,
     conditions: Vec<CallRow<ConditionRow>>,
-    removals: Vec<CallRow<RowKey>>,
+    removals: Vec<CallRow<RemovalRow>>,
     additions: Vec<CallRow<AdditionRow>>,
     records: Vec<CallRow<RecordRow>>,
     reads: Vec<ReadRow>,
@@ -58,6 +58,13 @@ enum ConditionRow {
 }
 
 #[derive(Clone, Debug, Serialize)]
+struct RemovalRow {
+    name: String,
+    #[serde(flatten)]
+    key: RowKey,
+}
+
+#[derive(Clone, Debug, Serialize)]
 struct AdditionRow {
     /// How many earlier calls of the request write this name.
     turn: usize,
@@ -65,7 +72,9 @@ struct AdditionRow {
     owner: String,
     name: String,
     role: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<i64>,
 }
 
@@ -94,8 +103,8 @@ pub(super) struct TransactReply {
 #[derive(Deserialize)]
 struct TransactRows {
     refused_calls: Vec<usize>,
-    /// The call of each removed entry.
-    removed: Option<Vec<usize>>,
+    /// The session, the id and the owner of each removed entry.
+    removed: Option<HashSet<(i64, i64, String)>>,
     #[serde(default)]
     snapshots: Vec<SnapshotRow>,
 }
@@ -172,10 +181,11 @@ impl TransactRequest {
     /// The removal of an own entry needs no flush, because this session removes it again if a crash restores it.
     fn remove(&mut self, mut key: RowKey) {
         self.is_durable |= Some(key.session) != self.session;
-        if self.locks.last() != Some(&key.name) {
-            self.locks.push(take(&mut key.name));
+        let name = take(&mut key.name);
+        if self.locks.last() != Some(&name) {
+            self.locks.push(name.clone());
         }
-        self.removals.push(first_call(key));
+        self.removals.push(first_call(RemovalRow { name, key }));
     }
 
     pub(super) const fn is_read(&self) -> bool {
@@ -249,16 +259,23 @@ impl TransactBatch {
     }
 
     /// Returns one reply for each call.
-    pub(super) fn decode(&self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
+    pub(super) fn decode(self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
         let rows: TransactRows = serde_json::from_str(reply).map_err(malformed_reply)?;
         if rows.snapshots.len() != self.request.reads.len() {
             return Err(malformed_reply("a snapshot is missing"));
         }
         let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
             is_applied: !rows.refused_calls.contains(&call),
-            removed: rows.removed.iter().flatten().filter(|by| **by == call).count(),
+            removed: 0,
             snapshots: reads.iter().map(|&read| rows.snapshots[read].clone()).collect(),
         };
-        Ok(self.reads.iter().enumerate().map(reply).collect())
+        let mut replies = Vec::from_iter(self.reads.iter().enumerate().map(reply));
+        // An entry that several calls remove counts for the first.
+        let mut removed = rows.removed.unwrap_or_default();
+        for CallRow { call, row } in self.request.removals {
+            let (reply, key) = (&mut replies[call], row.key);
+            reply.removed += usize::from(reply.is_applied && removed.remove(&(key.session, key.id, key.owner)));
+        }
+        Ok(replies)
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{
@@ -169,15 +168,14 @@ async fn stand_ins_for_rented_redis_work() {
         (Restriction::Forbidden(&WITHHELD_COMMANDS), false),
         (Restriction::Dragonfly, false),
     ];
-    join_all(cases.map(async |(restriction, is_sharded)| {
+    for (restriction, is_sharded) in cases {
         let redis = ManagedRedis::start(restriction).await;
         let report = diagnose(redis.url()).await;
         assert_healthy(&report);
         assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
         assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
         assert_empty(redis.servers()).await;
-    }))
-    .await;
+    }
 }
 
 #[tokio::test]

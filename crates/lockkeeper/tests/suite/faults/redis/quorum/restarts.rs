@@ -135,7 +135,12 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
         assert!(!matches!(guard.state(), HoldState::Lost(_)), "node {node}");
         assert!(!rival.is_finished(), "two holders at once");
     }
-    guard.unlock().await.unwrap();
+    // The connection to the last node may still be the broken one.
+    let unlocked = guard.unlock().await;
+    assert!(
+        matches!(unlocked, Ok(_) | Err(Error::OutcomeUnknown { .. })),
+        "{unlocked:?}"
+    );
     soon("the rival", rival).await.unwrap().unlock().await.unwrap();
 }
 

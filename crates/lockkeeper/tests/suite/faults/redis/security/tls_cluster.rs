@@ -20,7 +20,9 @@ async fn start(
     options: fn(ServerBuilder) -> ServerBuilder,
 ) -> (RedisCluster, Certificates) {
     let tls = Certificates::new(&[name]);
-    let options = |node: ServerBuilder| options(node.tls_cluster(&tls.server, &tls.authority));
+    // A slow handshake must not cause a failover.
+    let patient = |node: ServerBuilder| node.config("cluster-node-timeout", "10000");
+    let options = |node| options(patient(node).tls_cluster(&tls.server, &tls.authority));
     (RedisCluster::start_with(3, with_replicas, options).await, tls)
 }
 

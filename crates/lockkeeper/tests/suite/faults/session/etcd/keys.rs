@@ -8,7 +8,7 @@ use super::*;
 
 pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
     let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
-    while let Some(found) = scan.next().await.unwrap() {
+    while let Some(found) = wait_until("a page", PATIENCE, async || scan.next().await).await {
         names.insert(found.name);
     }
     names

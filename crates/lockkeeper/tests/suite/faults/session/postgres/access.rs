@@ -3,12 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use lockkeeper::{Credentials, Error, Keeper, Refusal};
-use lockkeeper_testkit::{Authority, PostgresServer, assert_invalid, with_parameters};
+use lockkeeper_testkit::{Authority, Need, PostgresServer, assert_invalid, needs, with_parameters};
+use std::process::Command;
 
 use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
 
 super::on_postgres!(
     each_sslmode_checks_what_libpq_checks,
+    a_certificate_from_the_manuals_commands_is_accepted,
     a_server_without_tls_is_refused_only_on_request,
     a_changed_password_is_fetched_for_the_next_connection,
     the_unix_socket_leads_to_the_same_locks,
@@ -68,6 +70,33 @@ async fn each_sslmode_checks_what_libpq_checks() {
         "channel_binding",
     );
     assert_invalid(connect("sslmode=verify-ca").await, "sslrootcert");
+}
+
+/// Before version 3.2, OpenSSL signs certificates of X.509 version 1 by default.
+async fn a_certificate_from_the_manuals_commands_is_accepted() {
+    needs!(Need::OpenSsl);
+    for key in ["rsa:2048", "ed25519"] {
+        let authority = Authority::new();
+        let identity = authority.issue(&["localhost"]);
+        let script = format!(
+            r#"openssl req -new -nodes -newkey {key} -keyout "$0" -subj /CN=db -out "$1.csr"
+            openssl x509 -req -in "$1.csr" -signkey "$0" -out "$1""#
+        );
+        let mut openssl = Command::new("sh");
+        let files = [identity.key(), identity.certificate()];
+        assert!(
+            openssl
+                .args(["-ec", &script])
+                .args(files)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        let server = PostgresServer::builder().tls(&identity, &authority).start().await;
+        let keeper = quiet(&with_parameters(&server.url(), "sslmode=require")).await;
+        assert!(!is_busy(&keeper, "a").await);
+    }
 }
 
 async fn a_server_without_tls_is_refused_only_on_request() {

@@ -31,7 +31,7 @@ async fn a_condition_is_checked_only_after_the_change_before_it() {
     let site = site().await;
     let latches = join_all([(); 2].map(async |()| quiet(&site.url()).await.latch("l"))).await;
     latches[0].try_set_count(5).await.unwrap();
-    let stall = site.stall_inserts("counter").await;
+    let stall = site.stall_writes("counter").await;
     let (one, two, ()) = tokio::join!(latches[0].count_down(), latches[1].count_down(), async {
         site.has_blocked_backends(2).await;
         drop(stall);
@@ -113,7 +113,7 @@ async fn a_cancelled_acquire_that_arrives_late_is_refused() {
 async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
     let site = site().await;
     let keeper = quiet(&site.relayed_url()).await;
-    let stall = site.stall_inserts("entry").await;
+    let stall = site.stall_writes("entry").await;
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the request was not stalled"),
         () = site.has_blocked_backends(1) => {}

@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet};
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::spawn;
 
 super::on_postgres!(
@@ -14,6 +14,7 @@ super::on_postgres!(
     a_confirmed_heartbeat_survives_a_crash,
     a_writers_token_survives_a_crash,
     a_keeper_removes_its_entries_that_a_crash_has_restored,
+    a_multi_mutex_does_not_take_back_its_restored_entry,
     holds_survive_an_outage_only_within_their_session_timeout,
     tokens_rise_and_holds_stay_when_the_clock_steps_back,
 );
@@ -35,6 +36,10 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
     let crash = async || {
         server.restart().await;
         server.freeze_log_writer().await;
+        // The first call after it may use a connection that has broken.
+        for keeper in [&keeper, &other] {
+            is_busy(keeper, "reconnect").await;
+        }
     };
     let _guard = lock(&keeper, "mutex").await;
     crash().await;
@@ -101,6 +106,53 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     let other = quiet(&server.url()).await;
     drop(lock(&other, "never again").await);
     assert!(is_busy(&other, "kept").await);
+}
+
+/// The next waiter has taken the lock on the unflushed removal. Triggers stand in for a crash at that moment, and for a
+/// failure to remove the entry again.
+async fn a_multi_mutex_does_not_take_back_its_restored_entry() {
+    let site = site().await;
+    let [keeper, other, next] = [
+        quiet(&site.url()).await,
+        quiet(&site.url()).await,
+        quiet(&site.url()).await,
+    ];
+    let first = lock(&other, "b").await;
+    let mut both = spawn(async move { keeper.multi_mutex(["a", "b"]).lock().await });
+    let queues = "SELECT name, state FROM lockkeeper.holders";
+    site.wait_for_rows(queues, &["b|holding", "b|waiting"]).await;
+    let copy =
+        "CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'b' ORDER BY position OFFSET 1";
+    site.sql(copy).await;
+    let (in_the_way, waiter) = (lock(&other, "a").await, enqueue(&next, "b").await);
+    first.unlock().await.unwrap();
+    let holder = waiter.await.unwrap().unwrap();
+    let waits_for_a = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
+    site.wait_for_rows(waits_for_a, &["2"]).await;
+
+    site.sql(
+        "INSERT INTO lockkeeper.entry TABLE lockkeeper.backup;
+        CREATE TABLE lockkeeper.refused ();
+        CREATE FUNCTION lockkeeper.keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+            INSERT INTO lockkeeper.refused SELECT FROM lockkeeper.backup WHERE position = OLD.position AND name = OLD.name;
+            RETURN CASE WHEN NOT FOUND THEN OLD END;
+        END';
+        CREATE TRIGGER keep BEFORE DELETE ON lockkeeper.entry FOR EACH ROW EXECUTE FUNCTION lockkeeper.keep()",
+    )
+    .await;
+    in_the_way.unlock().await.unwrap();
+    let is_behind_holder = format!(
+        "SELECT count(*) > 0 FROM lockkeeper.entry, lockkeeper.refused WHERE name = 'b' AND token > {}",
+        holder.token()
+    );
+    tokio::select! {
+        result = &mut both => panic!("two holders: {result:?}"),
+        () = site.wait_for_rows(&is_behind_holder, &["t"]) => {}
+    }
+    site.sql("DROP TRIGGER keep ON lockkeeper.entry").await;
+    assert!(!both.is_finished());
+    holder.unlock().await.unwrap();
+    drop(both.await.unwrap().unwrap());
 }
 
 /// From cirello-io/pglock#18.

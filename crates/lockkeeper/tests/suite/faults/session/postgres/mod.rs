@@ -110,13 +110,13 @@ impl Site {
         self.wait_for_rows(&query, &["t"]).await;
     }
 
-    /// Stops each transaction that inserts into `table`, until the returned client is dropped.
-    async fn stall_inserts(&self, table: &str) -> SqlClient {
+    /// Stops each transaction that inserts into or updates `table`, until the returned client is dropped.
+    async fn stall_writes(&self, table: &str) -> SqlClient {
         let (client, key) = (self.postgres().client().await, format!("hashtext('{}')", self.root));
         let statements = format!(
             "CREATE FUNCTION lockkeeper.stall() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
                 AS 'BEGIN PERFORM pg_advisory_xact_lock_shared({}); RETURN NULL; END';
-            CREATE TRIGGER stall BEFORE INSERT ON lockkeeper.{table} EXECUTE FUNCTION lockkeeper.stall();
+            CREATE TRIGGER stall BEFORE INSERT OR UPDATE ON lockkeeper.{table} EXECUTE FUNCTION lockkeeper.stall();
             SELECT pg_advisory_lock({key})",
             key.replace('\'', "''")
         );
