@@ -41,7 +41,7 @@ async fn any_address_will_do(url: &str, host: &str, server: SocketAddr) {
     first.hold();
     let keeper = Keeper::connect(url).await.unwrap();
     let guard = keeper.mutex("held").wait(PATIENCE).lock().await.unwrap();
-    assert!(first.held_bytes() > 0);
+    wait_until("an attempt", PATIENCE, async || first.held_bytes() > 0).await;
 
     second.hold();
     lock_and_unlock(&keeper).await;

@@ -118,9 +118,10 @@ $$;
 CREATE FUNCTION lockkeeper.excerpt(wanted text, reader bigint, owners text[]) RETURNS lockkeeper.entry[]
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    -- The concatenation keeps the planner from reading the whole queue.
     own lockkeeper.entry[] := ARRAY(
-        SELECT e FROM lockkeeper.entry e WHERE session = reader AND owner = ANY (owners) AND name || '' = wanted
+        SELECT e FROM unnest(owners) one_owner,
+            LATERAL (SELECT e FROM lockkeeper.entry e WHERE session = reader AND owner = one_owner OFFSET 0) owned
+        WHERE (e).name = wanted
     );
     entries lockkeeper.entry[] := own;
     first lockkeeper.entry[];

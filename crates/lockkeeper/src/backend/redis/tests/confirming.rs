@@ -1,6 +1,6 @@
 //! Grants that replicas must confirm, step by step.
 
-use lockkeeper_testkit::ReplicatedGroup;
+use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 
 use super::*;
 use crate::engine::Cause;
@@ -68,8 +68,9 @@ async fn a_repeat_on_another_connection_is_no_confirmation() {
         assert!(acquire.requests.is_open(), "it is to be undone");
         assert_eq!(acquire.requests.open_until(), 0, "nothing more can come of it");
         stage.group.mend_link(1).await;
-        let confirmed = stage.acquire(&acquire).await;
-        assert!(matches!(confirmed, Ok(Acquired::Granted { .. })), "{confirmed:?}");
+        // On a busy machine the replica may confirm too late.
+        let confirmed = wait_until("a confirmation", PATIENCE, async || stage.acquire(&acquire).await).await;
+        assert!(matches!(confirmed, Acquired::Granted { .. }), "{confirmed:?}");
         // A refusal needs no confirmation.
         stage.group.cut_link(1);
         let other = stage.acquire(&asking(&target, &owner())).await;

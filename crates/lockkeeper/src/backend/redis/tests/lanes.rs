@@ -4,6 +4,8 @@ use std::sync::mpsc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
+use lockkeeper_testkit::wait_until;
+
 use super::*;
 
 /// Counts the engine's connections to the server.
@@ -15,6 +17,15 @@ async fn ours(stage: &Stage) -> usize {
         .count()
 }
 
+/// A slow attempt to connect is hedged, so a spare connection may exist for a moment.
+async fn ours_become(stage: &Stage, wanted: usize) {
+    wait_until("the number of connections", PATIENCE, async || {
+        let found = ours(stage).await;
+        if found == wanted { Ok(()) } else { Err(found) }
+    })
+    .await;
+}
+
 fn step(name: &str) -> Step {
     Step::Acquire(asking(&target(Layout::Redisson, name), &owner()))
 }
@@ -23,18 +34,19 @@ fn step(name: &str) -> Step {
 async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
-    assert_eq!(ours(&stage).await, 1, "the keeper's own");
+    // The keeper's own.
+    ours_become(&stage, 1).await;
     for _ in 0..2 {
         stage.granted(&asking(&target, &owner)).await;
         stage.release(&target, &owner).await.unwrap();
     }
-    assert_eq!(ours(&stage).await, 2);
+    ours_become(&stage, 2).await;
     let before = stage.engine.round_trips();
     stage.granted(&asking(&target, &owner)).await;
     stage.release(&target, &owner).await.unwrap();
     assert_eq!(stage.engine.round_trips() - before, 2);
     stage.engine.perform(Lane::Background, step("b"), LIMIT).await.unwrap();
-    assert_eq!(ours(&stage).await, 2);
+    ours_become(&stage, 2).await;
 }
 
 #[tokio::test]
@@ -43,7 +55,7 @@ async fn on_the_keepers_runtime_there_is_one_connection() {
     let engine = Arc::clone(&stage.engine);
     let call = async move { engine.perform(Lane::Foreground, step("a"), LIMIT).await };
     stage.keeper.handle().spawn(call).await.unwrap().unwrap();
-    assert_eq!(ours(&stage).await, 1);
+    ours_become(&stage, 1).await;
 }
 
 #[tokio::test]
@@ -64,13 +76,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
             "only the last one, until the next comes"
         );
     }
-    lockkeeper_testkit::wait_until("the connections to be closed", PATIENCE, async || {
-        match ours(&stage).await {
-            1 => Ok(()),
-            more => Err(more),
-        }
-    })
-    .await;
+    ours_become(&stage, 1).await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
 
@@ -106,5 +112,5 @@ async fn without_a_runtime_the_keepers_does_the_work() {
         Reply::Acquired(Acquired::Granted { .. })
     ));
     assert!(caller.join().is_ok());
-    assert_eq!(ours(&stage).await, 1);
+    ours_become(&stage, 1).await;
 }

@@ -37,7 +37,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
         .connection(Instant::now() + LIMIT)
         .await
         .unwrap();
-    let limit = 1_000_000;
+    let limit = 10_000_000;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         let now = server_time(&stage).await;

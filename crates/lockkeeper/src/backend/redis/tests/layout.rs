@@ -54,15 +54,15 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     stage.granted(&asking(&target, &owner)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, owner.as_str());
     assert!(is_about(ttl(&stage, "x").await, 30_000));
-    let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "1000"]).await;
+    let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer, None);
     assert_eq!(
         stage.release(&target, &owner).await,
         Ok(Released::Freed { receivers: 0 })
     );
-    let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "1000"]).await;
+    let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer.as_deref(), Some("OK"));
-    assert!(stage.busy(&target).await.is_some_and(|left| left <= 1000));
+    assert!(stage.busy(&target).await.is_some_and(|left| left <= 10_000));
 }
 
 #[tokio::test]

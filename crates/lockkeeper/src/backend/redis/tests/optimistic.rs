@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicUsize;
 
+use lockkeeper_testkit::wait_until;
 use redis::{Commands, Connection};
 
 use super::*;
@@ -132,12 +133,15 @@ async fn no_update_is_lost_among_many() {
         worker.await.unwrap();
     }
     assert_eq!(stage.ask::<u64>(&["GET", "stock"]).await, 120);
-    let clients = stage.server.client_list().await;
-    let ours = clients
-        .iter()
-        .filter(|client| client.name().contains(":lockkeeper-"))
-        .count();
-    assert!(ours <= 1 + 4, "one for the keeper, four kept: {ours}");
+    wait_until("one connection for the keeper, and four kept", PATIENCE, async || {
+        let clients = stage.server.client_list().await;
+        let ours = clients
+            .iter()
+            .filter(|client| client.name().contains(":lockkeeper-"))
+            .count();
+        if ours <= 1 + 4 { Ok(()) } else { Err(ours) }
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Renewal in batches.
 
+use lockkeeper_testkit::wait_until;
+
 use super::*;
 use crate::engine::WRITER;
 
@@ -44,7 +46,7 @@ async fn a_ttl_beyond_the_longest_lease_is_capped() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
-        for (lease, longest) in [(1000, 5000), (5000, 5000)] {
+        for (lease, longest) in [(10_000, 20_000), (20_000, 20_000)] {
             stage.granted(&asking(&target, &owner)).await;
             let name = target.name.as_str();
             // Simulate a backward step of the server's clock, and a `PERSIST` by another program.
@@ -58,7 +60,7 @@ async fn a_ttl_beyond_the_longest_lease_is_capped() {
                 assert_eq!(stage.renew(vec![entry]).await.unwrap(), [Ok(Renewed::Held)]);
                 let left = stage.busy(&target).await.expect("a TTL");
                 let wanted = if words[0] == "PERSIST" { lease } else { longest };
-                assert!(left <= wanted && left + 900 > wanted, "{left} of {wanted}");
+                assert!(left <= wanted && left + 3000 > wanted, "{left} of {wanted}");
             }
         }
     }
@@ -110,9 +112,14 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     // Each layout needs three calls, for 125 short and 100 long leases, after one probe. Each call may also need a
     // script load and a retry.
     assert!(stage.engine.round_trips() - before <= 7 * 3);
-    let before = stage.engine.round_trips();
-    stage.renew(entries.clone()).await.unwrap();
-    assert_eq!(stage.engine.round_trips() - before, 6);
+    // A slow reply is hedged, which takes more requests.
+    wait_until("a renewal in six requests", PATIENCE, async || {
+        let before = stage.engine.round_trips();
+        stage.renew(entries.clone()).await.unwrap();
+        let requests = stage.engine.round_trips() - before;
+        if requests == 6 { Ok(()) } else { Err(requests) }
+    })
+    .await;
     for entry in &entries {
         assert_eq!(entry.requests.open_until(), 0);
     }

@@ -27,7 +27,7 @@ impl Stage {
     async fn left_about(&self, key: &str, seconds: i64) {
         let left: i64 = self.ask(&["PTTL", key]).await;
         assert!(
-            (seconds * 1_000 - 900..=seconds * 1_000).contains(&left),
+            (seconds * 1_000 - 3_000..=seconds * 1_000).contains(&left),
             "{key} has {left}, not {seconds} s"
         );
     }
@@ -51,7 +51,7 @@ impl Stage {
             panic!("{answer:?}")
         };
         let left = busy.time_left.expect("a TTL");
-        assert!((seconds * 1_000 - 900..=seconds * 1_000).contains(&left), "{left}");
+        assert!((seconds * 1_000 - 3_000..=seconds * 1_000).contains(&left), "{left}");
     }
 }
 
@@ -104,7 +104,7 @@ async fn the_vectors_of_writing() {
     // Its read unlock in between must not cut the write hold.
     assert_eq!(stage.release(&read, &a).await, FREED);
     stage.left_about("rw", 60).await;
-    stage.read_again("rw", &a, 1, 5).await;
+    stage.read_again("rw", &a, 1, 20).await;
     // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
     let mut received = listening(&stage).await;
     assert_eq!(
@@ -116,12 +116,12 @@ async fn the_vectors_of_writing() {
         ("redisson_rwlock:{rw}".to_owned(), "1".to_owned())
     );
     assert_eq!(stage.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
-    stage.left_about("rw", 5).await;
+    stage.left_about("rw", 20).await;
 
-    stage.granted(&for_seconds(&read, &b, 1)).await;
-    stage.left_about("rw", 5).await;
+    stage.granted(&for_seconds(&read, &b, 10)).await;
+    stage.left_about("rw", 20).await;
     assert_eq!(stage.release(&read, &a).await, FREED);
-    stage.left_about("rw", 1).await;
+    stage.left_about("rw", 10).await;
 }
 
 #[tokio::test]

@@ -298,7 +298,7 @@ async fn any_next_step_reclaims_expired_permits() {
     let (kept, ended) = (ids(3), ids(3));
     stage.granted(&leased(&target, &kept, 30_000)).await;
     stage.granted(&leased(&target, &ended, 1)).await;
-    wait_until("three have ended", LIMIT, async || {
+    wait_until("three have ended", PATIENCE, async || {
         operate(&stage, &target, Action::CountPermits).await
             == Outcome::Permits {
                 available: 7,
@@ -329,7 +329,7 @@ async fn renewal_moves_ends_on_and_takes_nothing_again() {
     let (held, ended, unknown) = (ids(2), ids(2), ids(1));
     stage.granted(&leased(&target, &held, 5_000)).await;
     stage.granted(&leased(&target, &ended, 1)).await;
-    wait_until("two have ended", LIMIT, async || {
+    wait_until("two have ended", PATIENCE, async || {
         operate(&stage, &target, Action::CountPermits).await
             == Outcome::Permits {
                 available: 8,

@@ -84,7 +84,8 @@ async fn probes_are_sent_only_while_a_caller_waits() {
     .await;
     let subscription = subscribed(&stage, "a").await;
     wait_until("three probes", PATIENCE, async || stage.server.calls("ping").await >= 3).await;
-    assert!(subscription.channel().is_live());
+    // A probe that takes longer than this short heartbeat replaces the connection.
+    live(subscription.channel()).await;
     drop(subscription);
     channels_become(&stage, &[]).await;
     let before = stage.server.calls("ping").await;
@@ -111,7 +112,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     let began = Instant::now();
     hole.fired().await;
     changed(channel, seen).await;
-    assert!(!channel.is_live(), "doubted first");
+    wait_until("the channel to be doubted", PATIENCE, async || !channel.is_live()).await;
     assert!(began.elapsed() < heartbeat * 30, "{:?}", began.elapsed());
     hole.remove();
     live(channel).await;

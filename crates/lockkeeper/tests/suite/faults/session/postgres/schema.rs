@@ -16,6 +16,7 @@ super::on_postgres!(
     names_of_one_slot_stay_distinct,
     the_view_shows_who_holds_and_who_waits,
     no_step_scans_a_whole_table,
+    a_waiter_reads_neither_its_whole_queue_nor_its_whole_session,
 );
 
 async fn keepers_that_start_at_once_all_succeed() {
@@ -188,4 +189,20 @@ async fn no_step_scans_a_whole_table() {
             .ok_or(())
     };
     assert_eq!(wait_until("the counts", PATIENCE, reported).await, "0");
+}
+
+async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
+    let site = site().await;
+    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    site.sql(
+        "ALTER TABLE lockkeeper.entry SET (autovacuum_enabled = off);
+        ANALYZE lockkeeper.entry;
+        INSERT INTO lockkeeper.entry (session, id, position, is_shared, owner, name, role)
+        SELECT 1, n, n, false, n, 'a', 'mutex' FROM generate_series(1, 1000) n",
+    )
+    .await;
+    let read = r#"SELECT FROM lockkeeper.finish((NULL, NULL, '[{"name": "a", "owners": ["500"]}]', false), 1, NULL);
+        SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_xact_user_tables WHERE relid = 'lockkeeper.entry'::regclass"#;
+    let rows: u32 = site.sql(read).await.pop().unwrap().parse().unwrap();
+    assert!((17..50).contains(&rows), "{rows}");
 }
