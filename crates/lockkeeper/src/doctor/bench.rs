@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join;
+use futures_util::future::{join, try_join};
 use tokio::time::{Instant, sleep};
 
 use crate::base::lease::Lease;
@@ -45,12 +45,25 @@ impl Bench {
             .unreachable_after(CALL_LIMIT);
         builder.trial = Some(Arc::clone(&log));
         let (first, second) = try_join(builder.clone().connect(url), builder.connect(url)).await?;
-        Ok(Self {
+        let bench = Self {
             first,
             second,
             log,
             prefix,
-        })
+        };
+        join(
+            bench.warm_up(&bench.first, "first"),
+            bench.warm_up(&bench.second, "second"),
+        )
+        .await;
+        Ok(bench)
+    }
+
+    /// A keeper opens some connections at its first lock, which must not count as a slow trial. The trials report errors.
+    async fn warm_up(&self, keeper: &Keeper, name: &str) {
+        if let Ok(guard) = keeper.mutex(self.name(name)).lease(LEASE).try_lock().await {
+            drop(guard.unlock().await);
+        }
     }
 
     /// A name that no other client uses.

@@ -120,6 +120,6 @@ fn judge(trials: &[Trial], out: &mut Findings) {
         let severity = if is_any_usable.is_some() { Note } else { Serious };
         out.add(severity, "permissions", &format!("this user may not use: {names}"))
             .why("A service needs the permissions of the objects that it uses, and of no others.")
-            .remedy("Pass a name that this user may use (--name), or grant what the security guide lists.");
+            .remedy("Grant what the security guide lists. If the user may use only some names, pass one (--name).");
     }
 }
