@@ -66,7 +66,7 @@ its user, as sudo and setuid programs do, unless lockkeeper runs as root. The la
 lost, and lockkeeper prints a warning. Run lockkeeper as that user instead: sudo lockkeeper run NAME -- COMMAND.
 
 After a second of waiting, lockkeeper prints who holds the lock. --wait is honoured even if the server or the name \
-lookup stops responding, and a single attempt gets two seconds. Only a server that replied in the last 400ms of the \
+lookup stops responding, and --wait 0 gets two seconds. Only a server that replied in the last 400ms of the \
 wait is then asked to confirm the clean-up, for less than a second. Without that confirmation, lockkeeper prints a \
 warning, and the remaining state expires on the server. After COMMAND exits, lockkeeper waits up to five seconds for \
 the release. If that fails, the lock expires with its lease.
@@ -141,15 +141,9 @@ pub struct RunArguments {
 }
 
 impl RunArguments {
-    /// The names without duplicates: the positional ones first, then those of `--name`.
+    /// The positional names, and then those of `--name`.
     #[must_use]
-    pub fn distinct_names(&self) -> Vec<String> {
-        let mut names: Vec<String> = Vec::with_capacity(self.names.len() + self.named.len());
-        for name in self.names.iter().chain(&self.named) {
-            if !names.contains(name) {
-                names.push(name.clone());
-            }
-        }
-        names
+    pub fn all_names(&self) -> Vec<String> {
+        [&self.names[..], &self.named].concat()
     }
 }

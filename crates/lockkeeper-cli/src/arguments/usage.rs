@@ -6,6 +6,7 @@ use crate::exit::Exit;
 use crate::output::{colour_wanted, sanitized};
 use clap::error::ErrorKind;
 use clap::{ColorChoice, CommandFactory, FromArgMatches};
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 
@@ -91,10 +92,11 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
     if run.any && (run.kind != Kind::Mutex || run.layout != Layout::Redisson || run.at_least.is_some()) {
         return Err("--any chooses among ordinary mutexes; leave out --as, --layout and --at-least");
     }
-    if run.any && run.distinct_names().len() < run.names.len() + run.named.len() {
-        return Err("--any has a NAME twice; list it only once");
+    let names = run.all_names();
+    if HashSet::<_>::from_iter(&names).len() < names.len() {
+        return Err("a NAME is given twice; list it only once");
     }
-    if run.at_least.is_some() && run.distinct_names().len() > 1 {
+    if run.at_least.is_some() && names.len() > 1 {
         return Err("--at-least supports only one NAME");
     }
     if run.permits.is_some() && run.kind != Kind::Permit {
@@ -180,20 +182,18 @@ mod tests {
     }
 
     #[test]
-    fn several_names_are_counted_once_each() {
-        let several = run("run --as fair b a b -- true");
-        assert_eq!(several.distinct_names(), ["b", "a"]);
-        assert_eq!(run("run --fixed a b -- true").distinct_names(), ["a", "b"]);
-        assert!(
-            run("run --at-least 5m a a -- true").at_least.is_some(),
-            "that is one name"
-        );
+    fn several_names_keep_their_order_and_may_not_repeat() {
+        assert_eq!(run("run --as fair b a -- true").all_names(), ["b", "a"]);
+        assert_eq!(run("run --fixed a b -- true").all_names(), ["a", "b"]);
+        for line in ["run b a b -- true", "run --any a --name a -- true"] {
+            assert!(read(line).is_err(), "{line}");
+        }
     }
 
     #[test]
     fn a_name_may_begin_with_a_dash() {
-        assert_eq!(run("run --name=-x -- true").distinct_names(), ["-x"]);
-        assert_eq!(run("run a --name=-x --name a -- true").distinct_names(), ["a", "-x"]);
+        assert_eq!(run("run --name=-x -- true").all_names(), ["-x"]);
+        assert_eq!(run("run a --name=-x -- true").all_names(), ["a", "-x"]);
         for line in ["elect --name=-x -- true", "show -- -x", "unlock --force -- -x"] {
             let name = match read(line).expect(line).command {
                 Command::Elect(elect) => elect.name().to_owned(),

@@ -96,6 +96,10 @@ pub(super) async fn explain(
     let is_in_use = holders.is_some() || found.is_some_and(|found| found.kind.is_some());
     let (reason, is_busy) = match found {
         Some(found) if lacks_permits(request, found) => (NO_PERMITS.to_owned(), false),
+        Some(found) if found.cooldown.is_some() && !matches!(request.lock_type, LockType::JobLock { .. }) => (
+            "a job that has run keeps it for the rest of its period".to_owned(),
+            true,
+        ),
         _ if !is_in_use && wait.is_some_and(|wait| wait < MIN_CONCLUSIVE_WAIT) => {
             ("the server did not reply in time".to_owned(), false)
         }

@@ -5,13 +5,12 @@ use std::time::Duration;
 use lockkeeper::Lease;
 use tokio::time::Instant;
 
-use super::server::REPLY_TIMEOUT;
+use super::server::{DEFAULT_CONNECT_TIMEOUT, REPLY_TIMEOUT};
 use crate::arguments::Verbosity;
 
 /// The locks to acquire, and their options.
 #[derive(Clone, Debug)]
 pub(super) struct LockRequest {
-    /// The names, without duplicates.
     pub(super) names: Vec<String>,
     pub(super) lock_type: LockType,
     pub(super) lease: Lease,
@@ -63,12 +62,13 @@ impl LockRequest {
         self.wait.map_or(is_job_lock, |wait| wait.is_zero())
     }
 
-    /// The deadline for connecting and acquiring, if there is one. A single attempt gets the time for one reply.
+    /// The deadline for connecting and acquiring, if there is one.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let limit = if self.is_single_attempt() {
-            Some(REPLY_TIMEOUT)
-        } else {
-            self.wait
+        let limit = match self.wait {
+            Some(Duration::ZERO) => Some(REPLY_TIMEOUT),
+            // A slow login must not cost a job its period.
+            None if self.is_single_attempt() => Some(DEFAULT_CONNECT_TIMEOUT),
+            wait => wait,
         };
         limit.and_then(|limit| Instant::now().checked_add(limit))
     }

@@ -90,7 +90,7 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
 fn request(arguments: &RunArguments) -> LockRequest {
     let layout = arguments.layout.into();
     LockRequest {
-        names: arguments.distinct_names(),
+        names: arguments.all_names(),
         lock_type: match (arguments.kind, arguments.at_least) {
             _ if arguments.any => LockType::AnyMutex,
             (Kind::Mutex, None) => LockType::Mutex(layout),

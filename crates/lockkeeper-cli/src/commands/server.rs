@@ -12,6 +12,9 @@ use crate::runtime::block_on_and_shut_down;
 /// Timeout for one reply from the server.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long connecting may take without `--wait`. It matches the library's default for an unreachable server.
+pub(super) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The shortest session timeout that is derived from a lease. By default, neither etcd nor ZooKeeper grants less.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The library's limit for both sessions and leases. A longer lease is thus reported as an invalid lease.

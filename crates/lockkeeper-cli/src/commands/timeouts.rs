@@ -7,14 +7,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::print_error;
 use super::request::{LockRequest, LockType};
-use super::server::connect_for;
+use super::server::{DEFAULT_CONNECT_TIMEOUT, connect_for};
 use crate::arguments::Server;
 
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// How long to retry connecting without `--wait`. It matches the library's default for an unreachable server.
-const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the clean-up may take beyond `--wait`, on a server that replied at the end of the wait.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -56,6 +53,15 @@ pub(super) fn no_reply(doing: &'static str, effect: Effect) -> Error {
     }
 }
 
+fn no_reply_to_connecting(server: &Server) -> Error {
+    Error::Unreachable {
+        doing: "connecting",
+        name: None,
+        detail: format!("timed out waiting for a reply from {}", server.redacted),
+        effect: Effect::None,
+    }
+}
+
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
     let started = Instant::now();
@@ -69,7 +75,7 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
         let error = match with_deadline(deadline, connect_for(server, request.wait, request.lease)).await {
             Some(Ok(keeper)) => break keeper,
             Some(Err(error)) => error,
-            None => return Err(last.unwrap_or_else(|| no_reply("connecting", Effect::None))),
+            None => return Err(last.unwrap_or_else(|| no_reply_to_connecting(server))),
         };
         if request.is_single_attempt() || !error.is_retryable() {
             return Err(error);

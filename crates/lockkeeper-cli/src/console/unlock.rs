@@ -6,7 +6,7 @@ use super::ConsoleState;
 use super::problem::Problem;
 use super::throttle::Throttle;
 use crate::output::{with_abbreviated_owners, write_json};
-use crate::report::{LockReport, report};
+use crate::report::{LockReport, ProcessReport, report};
 use axum::http::StatusCode;
 use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
 use serde::{Deserialize, Serialize};
@@ -77,6 +77,8 @@ struct AuditRecord<'a> {
     name: &'a str,
     kind: &'a str,
     holders: &'a [String],
+    /// The processes of the holders, if the unlock was accepted.
+    processes: Vec<&'a ProcessReport>,
     reason: &'a str,
     peer: SocketAddr,
     /// The number of attempts with a wrong token that were not logged since the previous line.
@@ -112,6 +114,7 @@ impl Unlocker {
             Ok(_) => "was already free".to_owned(),
             Err(problem) => format!("refused: {}", problem.title),
         };
+        let holders = outcome.iter().flat_map(|unlocked| &unlocked.lock.holders);
         let record = AuditRecord {
             at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             event: "force-unlock",
@@ -119,6 +122,7 @@ impl Unlocker {
             name: &request.name,
             kind: &request.kind,
             holders: &request.holders,
+            processes: Vec::from_iter(holders.filter_map(|holder| holder.process.as_ref())),
             reason: request.reason.trim(),
             peer,
             wrong_tokens: Some(std::mem::take(&mut self.unlogged().count)).filter(|count| *count > 0),

@@ -24,6 +24,16 @@ pub(super) fn quoted(name: Option<&str>) -> String {
     name.map(|name| format!(" \"{name}\"")).unwrap_or_default()
 }
 
+/// The name as it follows the verb `doing`.
+pub(super) fn object_of(doing: &str, name: Option<&str>) -> String {
+    let preposition = if doing == "waiting" && name.is_some() {
+        " for"
+    } else {
+        ""
+    };
+    format!("{preposition}{}", quoted(name))
+}
+
 /// The kind's name with its indefinite article: "an election", "a mutex".
 pub(super) fn with_article(kind: ObjectKind) -> String {
     let noun = kind.name();

@@ -9,7 +9,7 @@ mod tls;
 use std::time::Duration;
 
 pub(crate) use format::rounded;
-use format::{holder_suffix, quoted, with_article};
+use format::{holder_suffix, object_of, quoted, with_article};
 pub use loss::LossReason;
 pub use node::NodeOutcome;
 pub(crate) use node::may_find_a_quorum;
@@ -72,7 +72,7 @@ pub enum Error {
     /// The connection failed, or the server did not reply in time.
     ///
     /// This says nothing about who holds the lock.
-    #[error("the server could not be reached while {doing}{}: {detail}", quoted(name.as_deref()))]
+    #[error("the server could not be reached while {doing}{}: {detail}", object_of(doing, name.as_deref()))]
     Unreachable {
         /// The operation that failed.
         doing: &'static str,

@@ -82,7 +82,7 @@ pub struct MultiLock {
 impl Keeper {
     /// Returns a [`MultiLock`] of the [mutexes](Self::mutex) `names`, which one request acquires.
     ///
-    /// The names are sorted, and a repeated name counts once.
+    /// The names are sorted. If one is repeated, locking fails with [`Error::Invalid`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -93,8 +93,12 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
-        let names = names.into_iter().map(|name| self.core.name(name.as_ref()));
-        let queue = names.collect::<Result<BTreeSet<Name>, _>>().and_then(|names| {
+        let add = |mut all: BTreeSet<Name>, name: Result<Name, Error>| match all.replace(name?) {
+            Some(name) => Err(repeated(&name)),
+            None => Ok(all),
+        };
+        let mut names = names.into_iter().map(|name| self.core.name(name.as_ref()));
+        let queue = names.try_fold(BTreeSet::new(), add).and_then(|names| {
             check_count(names.len())?;
             Ok(self.core.queue_of_all(names))
         });
@@ -204,8 +208,7 @@ impl MultiLock {
             let (queue, request) = (queue.get()?, own.replaced_by(&self.options).request(budget)?);
             for part in queue.target.parts() {
                 if !names.insert((Arc::as_ptr(&queue.core), &part.name)) {
-                    let detail = format!("\"{}\" is in the multi lock twice; add it only once", part.name);
-                    return Err(Error::invalid("name", detail));
+                    return Err(repeated(&part.name));
                 }
             }
             let queue = Arc::clone(queue);
@@ -213,6 +216,13 @@ impl MultiLock {
         }
         check_count(names.len()).map(|()| members)
     }
+}
+
+fn repeated(name: &Name) -> Error {
+    Error::invalid(
+        "name",
+        format!("\"{name}\" is in the multi lock twice; add it only once"),
+    )
 }
 
 fn check_count(count: usize) -> Result<(), Error> {

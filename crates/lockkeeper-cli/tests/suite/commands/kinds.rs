@@ -256,7 +256,15 @@ fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
         assert_eq!(code(&second), 75, "{second:?}");
         let text = String::from_utf8_lossy(&second.stderr).into_owned();
         assert!(text.contains("in this period"), "{text}");
-        assert_eq!(try_run(&server, &["--layout", layout], layout), 75);
+        let mutex = run(
+            &server,
+            &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
+        );
+        assert_eq!(code(&mutex), 75, "{mutex:?}");
+        assert!(
+            String::from_utf8_lossy(&mutex.stderr).contains("its period"),
+            "{mutex:?}"
+        );
         let patient = [&["run", "--wait", "10s"], &options[..], &[layout, "--", "true"]].concat();
         assert_eq!(code(&run(&server, &patient)), 0);
         assert!(before.elapsed() >= Duration::from_secs(3));

@@ -144,10 +144,7 @@ fn each_name_has_its_own_variables() {
     let script = "echo $LOCKKEEPER_NAME_1,$LOCKKEEPER_NAME_2,${LOCKKEEPER_NAME-none} \
                   ${LOCKKEEPER_TOKEN_1-none} ${LOCKKEEPER_TOKEN_2-none}";
     for (kind, has_tokens) in [("mutex", true), ("fair", true), ("read", false)] {
-        let output = run(
-            &server,
-            &["run", "--as", kind, "two", "one", "two", "--", "sh", "-c", script],
-        );
+        let output = run(&server, &["run", "--as", kind, "two", "one", "--", "sh", "-c", script]);
         assert_eq!(code(&output), 0, "{output:?}");
         let text = String::from_utf8(output.stdout).unwrap();
         let words: Vec<_> = text.split_whitespace().collect();

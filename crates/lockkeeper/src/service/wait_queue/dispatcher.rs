@@ -252,8 +252,10 @@ impl Dispatcher {
             self.position = enqueued.map(|stamp| PollPosition::new(&self.queue, stamp));
         }
         let subscription = core.engine.subscribe(target, &topic);
+        // Either channel may be live already, for another caller. Without both, the attempt asks for no queue entry.
+        let both = self.handoff_subscription.iter().chain([&subscription]);
         tokio::select! {
-            () = confirmation(core, target, subscription.channel()) => {}
+            _ = join_all(both.map(|one| confirmation(core, target, one.channel()))) => {}
             () = self.queue.empties() => {}
         }
         let (mut state, channel) = (lock(&self.queue.state), subscription.channel());

@@ -164,7 +164,7 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
         let mutex = if caller % 2 == 0 {
             keeper.multi_mutex(["a", "b"])
         } else {
-            keeper.multi_mutex(["b", "a", "b"])
+            keeper.multi_mutex(["b", "a"])
         };
         let inside = Arc::clone(&inside);
         callers.spawn(async move {
@@ -348,6 +348,10 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
         (Vec::from(none.map(String::from)), "at least one name"),
         (many.clone(), "at most 100 names, not 101"),
         (vec!["a".to_owned(), String::new()], "name: it is empty"),
+        (
+            ["a", "b", "a"].map(String::from).into(),
+            "\"a\" is in the multi lock twice",
+        ),
         (vec!["a{b".to_owned()], "name: its braces"),
     ] {
         let mutex = keeper.multi_mutex(&names);

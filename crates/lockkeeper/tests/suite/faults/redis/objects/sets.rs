@@ -119,3 +119,19 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     assert_eq!(guard.name(), "id:0");
     bed.nobody_listens().await;
 }
+
+/// A waiting set has subscribed to the name, so that channel is confirmed before the one for hand-offs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_beside_a_waiting_set_joins_the_queue_at_once() {
+    let bed = Bed::new(Layout::Redisson);
+    let (keeper, other) = (bed.direct().await, bed.direct().await);
+    let _held = other.mutex("a").lock().await.unwrap();
+    let set = keeper.multi_mutex(["a", "b"]);
+    let _set = spawn(async move { set.lock().await });
+    bed.somebody_listens("a").await;
+    let _single = spawn(async move { keeper.mutex("a").lock().await });
+    until("the waiter", async || {
+        other.inspect("a").await.unwrap().waiting.len() == 1
+    })
+    .await;
+}
