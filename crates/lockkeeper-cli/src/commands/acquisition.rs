@@ -80,7 +80,7 @@ pub(super) async fn acquire(
     request: &LockRequest,
     deadline: Option<tokio::time::Instant>,
 ) -> Result<Acquired, AcquireError> {
-    // Most calls enforce the wait themselves. This timeout also limits a single attempt to about one reply.
+    // Most calls enforce the wait themselves. This timeout also limits a single attempt.
     let acquisition = with_deadline(
         deadline.map(|deadline| deadline + MAX_OVERRUN),
         with_reports(keeper, request, Box::pin(acquire_locks(keeper, request))),

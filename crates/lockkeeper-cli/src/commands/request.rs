@@ -66,7 +66,7 @@ impl LockRequest {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let limit = match self.wait {
             Some(Duration::ZERO) => Some(REPLY_TIMEOUT),
-            // A slow login must not cost a job its period.
+            // A short outage must not cost a job its period.
             None if self.is_single_attempt() => Some(DEFAULT_CONNECT_TIMEOUT),
             wait => wait,
         };

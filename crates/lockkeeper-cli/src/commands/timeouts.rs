@@ -77,11 +77,16 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
             Some(Err(error)) => error,
             None => return Err(last.unwrap_or_else(|| no_reply_to_connecting(server))),
         };
-        if request.is_single_attempt() || !error.is_retryable() {
+        if request.wait == Some(Duration::ZERO) || !error.is_retryable() {
             return Err(error);
         }
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        retries.wait_after(&error, left).await;
+        // Cron would mail the message, even if the job then runs.
+        if request.is_single_attempt() {
+            sleep(RETRY_PAUSE.min(left.unwrap_or_default())).await;
+        } else {
+            retries.wait_after(&error, left).await;
+        }
         last = Some(error);
     };
     request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));

@@ -153,9 +153,7 @@ impl Dispatcher {
             AttemptOutcome::Granted(grant) => self.granted(grant, now),
             AttemptOutcome::Busy(mut busy) => queue.update(|state| {
                 let is_kept = state.keep_entry(&attempt);
-                if queue.target.hands_off_remotely() && attempt.has_entry() {
-                    // A revoked queue entry is replaced at once.
-                    let again = if is_kept { attempt.retry_after_ms() } else { 1 };
+                if let Some(again) = self.next_entry_ms(&attempt, is_kept) {
                     busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
                 }
                 state.count_attempt(waiter);
@@ -167,6 +165,18 @@ impl Dispatcher {
                 state.failed(&waiter.request, error, sent, &core.settings, now);
             }),
         }
+    }
+
+    /// When to extend the entry for a remote hand-off after a refusal, or to ask for one.
+    fn next_entry_ms(&self, attempt: &Attempt, is_kept: bool) -> Option<u64> {
+        if self.queue.target.hands_off_remotely() && attempt.has_entry() {
+            // A revoked queue entry is replaced at once.
+            return Some(if is_kept { attempt.retry_after_ms() } else { 1 });
+        }
+        // The name's channel may have been live already, for another caller, while this one was not yet confirmed.
+        self.handoff_subscription.as_ref()?;
+        let unsubscribed = whole_milliseconds(self.queue.core.settings.recheck_unsubscribed);
+        Some(if self.is_subscribed() { 1 } else { unsubscribed })
     }
 
     /// Suspends the polling of a fair waiter that is not the first of its process.
@@ -252,10 +262,8 @@ impl Dispatcher {
             self.position = enqueued.map(|stamp| PollPosition::new(&self.queue, stamp));
         }
         let subscription = core.engine.subscribe(target, &topic);
-        // Either channel may be live already, for another caller. Without both, the attempt asks for no queue entry.
-        let both = self.handoff_subscription.iter().chain([&subscription]);
         tokio::select! {
-            _ = join_all(both.map(|one| confirmation(core, target, one.channel()))) => {}
+            () = confirmation(core, target, subscription.channel()) => {}
             () = self.queue.empties() => {}
         }
         let (mut state, channel) = (lock(&self.queue.state), subscription.channel());

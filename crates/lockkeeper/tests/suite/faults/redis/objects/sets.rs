@@ -122,7 +122,7 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
 
 /// A waiting set has subscribed to the name, so that channel is confirmed before the one for hand-offs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_beside_a_waiting_set_joins_the_queue_at_once() {
+async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.direct().await, bed.direct().await);
     let _held = other.mutex("a").lock().await.unwrap();
