@@ -64,11 +64,13 @@ impl LockRequest {
 
     /// The deadline for connecting and acquiring, if there is one.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let limit = match self.wait {
-            Some(Duration::ZERO) => Some(REPLY_TIMEOUT),
-            // A short outage must not cost a job its period.
-            None if self.is_single_attempt() => Some(DEFAULT_CONNECT_TIMEOUT),
-            wait => wait,
+        let limit = match (self.wait, &self.lock_type) {
+            (Some(Duration::ZERO), _) => Some(REPLY_TIMEOUT),
+            // A short outage must not cost a job its period. A retry after that period would run the job again.
+            (None, LockType::JobLock { at_least, .. }) => {
+                Some(DEFAULT_CONNECT_TIMEOUT.min(*at_least).max(REPLY_TIMEOUT))
+            }
+            (wait, _) => wait,
         };
         limit.and_then(|limit| Instant::now().checked_add(limit))
     }

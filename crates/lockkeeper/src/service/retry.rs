@@ -27,7 +27,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
 ) -> Result<Answer<S::Reply>, StepError> {
     let mut backoff = None;
     let mut late_retries = 0;
-    let (mut failures, mut had_backlog) = (None, false);
+    let mut failures = None;
     loop {
         let sent = core.clock_now();
         let left = until.since(sent).max(Duration::from_millis(1));
@@ -58,13 +58,8 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         // If the retry would come too late, fail now instead of sleeping first.
         let is_last = !error.is_transient() || again >= until;
-        had_backlog |= error.cause == Cause::Backlog;
-        let mut streak = FailureStreak::after(&core.settings, failures.take(), error, sent, now);
+        let streak = FailureStreak::after(&core.settings, failures.take(), error, sent, now);
         if is_last {
-            // The caller would count an outage from the first request, although the server has answered since then.
-            if had_backlog && matches!(streak.error.cause, Cause::NoReply(..)) {
-                streak.error.cause = Cause::Backlog;
-            }
             return Err(streak.error);
         }
         tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
