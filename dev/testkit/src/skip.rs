@@ -45,7 +45,7 @@ macro_rules! needs {
 pub enum Need {
     /// A Redis server that was built with TLS.
     Tls,
-    /// The compiler for [a server's own clock](crate::ServerBuilder::own_clock).
+    /// Linux and the compiler for [a server's own clock](crate::ServerBuilder::own_clock).
     CCompiler,
     /// The program `openssl`.
     OpenSsl,
@@ -61,7 +61,7 @@ impl Need {
     pub fn is_available(self) -> bool {
         match self {
             Self::Tls => crate::RedisServer::builder().can_speak_tls(),
-            Self::CCompiler => is_available("a C compiler", crate::server::has_c_compiler()),
+            Self::CCompiler => is_available("Linux with a C compiler", crate::server::has_c_compiler()),
             Self::OpenSsl => is_available("openssl", Command::new("openssl").arg("version").output().is_ok()),
             Self::Postgres => is_available("PostgreSQL", crate::postgres::has_server()),
             Self::PgBouncer => {

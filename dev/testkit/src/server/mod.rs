@@ -228,6 +228,16 @@ impl RedisServer {
         wall_clock::set(self.folder.path(), ahead).expect("the clock can be set");
     }
 
+    /// Stops the server's wall clock `at` this time, in microseconds since 1970. Call it again to move the clock.
+    ///
+    /// # Panics
+    ///
+    /// If it has no [clock of its own](ServerBuilder::own_clock).
+    pub fn stop_clock(&self, at: u64) {
+        assert!(self.builder.own_clock, "this server goes by the machine's clock");
+        wall_clock::stop(self.folder.path(), at).expect("the clock can be set");
+    }
+
     /// Kills the server if it runs and starts it on the same port with the data of its append-only file.
     /// Blocks until it answers.
     ///

@@ -1,4 +1,4 @@
-/* Shifts one process's wall clock by the milliseconds in a shared file. Other clocks are unchanged.
+/* Shifts or stops one process's wall clock, as a shared file says. Other clocks are unchanged.
  *
  * To be preloaded. It calls nothing that allocates, since an allocator may ask for the time before it is ready. */
 #define _GNU_SOURCE
@@ -11,10 +11,16 @@
 #include <time.h>
 #include <unistd.h>
 
-static int64_t ahead(void) {
-    static const volatile int64_t *known;
+struct setting {
+    int64_t ahead_ms;
+    /* Microseconds since 1970, or 0 while the clock runs. */
+    int64_t stopped_at;
+};
+
+static struct setting setting(void) {
+    static const volatile struct setting *known;
     if (!known) {
-        static const int64_t nothing;
+        static const struct setting nothing;
         const char *path = getenv("LOCKKEEPER_WALL_CLOCK");
         int file = path ? open(path, O_RDONLY) : -1;
         void *shared = file < 0 ? MAP_FAILED : mmap(NULL, sizeof nothing, PROT_READ, MAP_SHARED, file, 0);
@@ -28,7 +34,10 @@ static int64_t ahead(void) {
 int clock_gettime(clockid_t clock, struct timespec *now) {
     int outcome = syscall(SYS_clock_gettime, clock, now);
     if (outcome == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
-        int64_t nanoseconds = now->tv_sec * INT64_C(1000000000) + now->tv_nsec + ahead() * INT64_C(1000000);
+        struct setting set = setting();
+        int64_t nanoseconds = now->tv_sec * INT64_C(1000000000) + now->tv_nsec + set.ahead_ms * 1000000;
+        if (set.stopped_at)
+            nanoseconds = set.stopped_at * 1000;
         now->tv_sec = nanoseconds / INT64_C(1000000000);
         now->tv_nsec = nanoseconds % INT64_C(1000000000);
     }

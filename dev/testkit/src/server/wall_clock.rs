@@ -12,7 +12,7 @@ use std::process::Command;
 
 const SOURCE: &str = include_str!("wall_clock.c");
 
-/// The file that holds the clock's offset, in milliseconds and native byte order.
+/// The file that holds a `struct setting` of `wall_clock.c`.
 fn setting(folder: &Path) -> PathBuf {
     folder.join("wall_clock")
 }
@@ -26,7 +26,7 @@ fn compiler() -> Command {
 }
 
 pub(crate) fn has_c_compiler() -> bool {
-    compiler().arg("--version").output().is_ok()
+    cfg!(target_os = "linux") && compiler().arg("--version").output().is_ok()
 }
 
 /// Builds the library and sets the offset to zero.
@@ -55,9 +55,19 @@ pub(crate) fn wind(server: &mut Command, folder: &Path) {
         .env("LOCKKEEPER_WALL_CLOCK", setting(folder));
 }
 
+/// Lets the clock run, `ahead` of the machine's by these milliseconds.
 pub(crate) fn set(folder: &Path, ahead: i64) -> io::Result<()> {
+    write(folder, [ahead.to_ne_bytes(), [0; 8]])
+}
+
+/// Stops the clock at this time, in microseconds since 1970.
+pub(crate) fn stop(folder: &Path, at: u64) -> io::Result<()> {
+    write(folder, [[0; 8], at.to_ne_bytes()])
+}
+
+fn write(folder: &Path, fields: [[u8; 8]; 2]) -> io::Result<()> {
     // Write in place, because the server keeps reading this same file.
     let mut options = fs::OpenOptions::new();
     let file = options.write(true).create(true).truncate(false).open(setting(folder))?;
-    std::os::unix::fs::FileExt::write_all_at(&file, &ahead.to_ne_bytes(), 0)
+    std::os::unix::fs::FileExt::write_all_at(&file, fields.as_flattened(), 0)
 }

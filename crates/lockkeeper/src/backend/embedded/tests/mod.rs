@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{EmbeddedEngine, EmbeddedState};
-use crate::backend::recipes::store::keyspace::{Keyspace, Now, Value};
+use crate::backend::recipes::store::keyspace::{Now, Value};
 use crate::base::clock::{Clock, Moment};
 
 /// A clock that moves only when the test sets it.
@@ -21,11 +21,6 @@ use crate::base::clock::{Clock, Moment};
 pub(crate) struct HandClock(AtomicU64);
 
 impl HandClock {
-    /// Advances it to this time since its origin. It never goes back.
-    pub(crate) fn set(&self, microseconds: u64) {
-        self.0.fetch_max(microseconds, Ordering::Relaxed);
-    }
-
     pub(crate) fn advance(&self, span: Duration) {
         let span = u64::try_from(span.as_micros()).unwrap();
         self.0.fetch_add(span, Ordering::Relaxed);
@@ -82,11 +77,6 @@ impl EmbeddedEngine {
         })
     }
 
-    /// Brings every expiry forward by `span`.
-    pub(crate) fn lapse(&self, span: Duration) {
-        self.with_state(|state, now| state.keyspace.lapse(span, now));
-    }
-
     /// Writes a key, with an optional TTL in milliseconds.
     pub(crate) fn put_foreign(&self, key: &str, value: Foreign, life: Option<u64>) {
         let value = match value {
@@ -102,39 +92,6 @@ impl EmbeddedEngine {
         });
     }
 
-    /// Whether any expiry, or the timeout of a fair waiter, is within `span` of now.
-    pub(crate) fn is_near_an_expiry(&self, span: Duration) -> bool {
-        self.with_state(|state, now| {
-            let mut expiries = state.keyspace.entries().filter_map(|(_, entry)| entry.expiry);
-            let is_near = |timeout: &i64| Duration::from_millis(timeout.abs_diff(now.milliseconds())) < span;
-            expiries.any(|expiry| expiry.since(now.at).max(now.at.since(expiry)) < span)
-                || state.keyspace.entries().any(|(key, entry)| {
-                    matches!(&entry.value, Value::Scores(scores)
-                        if key.starts_with("redisson_lock_timeout:") && scores.values().any(is_near))
-                })
-        })
-    }
-
-    /// Adopts these TTLs (in milliseconds) for the keys whose own TTL differs by at most `within`.
-    pub(crate) fn adopt_ttls(&self, ttls: &BTreeMap<String, Option<u64>>, within: Duration) {
-        self.with_state(|state, now| {
-            for (key, life) in ttls {
-                let Some(entry) = state.keyspace.get(key, now) else {
-                    continue;
-                };
-                if let (Some(present), Some(life)) = (entry.time_left(now), *life)
-                    && Duration::from_millis(present.abs_diff(life)) <= within
-                {
-                    entry.expiry = Some(now.at.plus(Duration::from_millis(life)));
-                }
-            }
-        });
-    }
-
-    pub(crate) fn clear(&self) {
-        self.with_state(|state, _| state.keyspace = Keyspace::default());
-    }
-
     pub(crate) fn remove_key(&self, key: &str) {
         self.with_state(|state, _| state.keyspace.remove(key));
     }
@@ -144,6 +101,14 @@ impl EmbeddedEngine {
         self.with_state(|state, now| match &state.keyspace.get(key, now)?.value {
             Value::Text(text) => Some(text.clone()),
             _ => None,
+        })
+    }
+
+    /// Whether a live key has exactly this TTL in milliseconds.
+    pub(crate) fn has_ttl(&self, ttl: u64) -> bool {
+        self.with_state(|state, now| {
+            let mut entries = state.keyspace.entries();
+            ttl > 0 && entries.any(|(_, entry)| entry.expiry == Some(now.after(ttl)))
         })
     }
 

@@ -146,26 +146,6 @@ impl Keyspace {
         self.sweep_at = self.entries.len() * 2;
     }
 
-    /// Brings every expiry forward by `span`, as if that time had passed.
-    #[cfg(test)]
-    pub(crate) fn lapse(&mut self, span: Duration, now: Now) {
-        self.entries.retain(|_, entry| {
-            if let Value::Scores(scores) = &mut entry.value {
-                // Scores are server times, so they move too. `NEVER` and tokens do not.
-                for score in scores
-                    .values_mut()
-                    .filter(|score| (1..crate::backend::recipes::stored::NEVER).contains(*score))
-                {
-                    *score -= i64::try_from(span.as_millis()).unwrap_or(0);
-                }
-            }
-            let Some(expiry) = entry.expiry else { return true };
-            let left = expiry.since(now.at).saturating_sub(span);
-            entry.expiry = Some(now.at.plus(left));
-            !left.is_zero()
-        });
-    }
-
     /// Every key with what it holds.
     #[cfg(test)]
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &KeyEntry)> {
@@ -233,17 +213,5 @@ mod tests {
             "{}",
             keyspace.entries.len()
         );
-    }
-
-    #[test]
-    fn a_lapse_is_as_if_the_time_had_passed() {
-        let mut keyspace = Keyspace::default();
-        keyspace.put("short", text(), Some(at(10).at), at(0));
-        keyspace.put("long", text(), Some(at(30).at), at(0));
-        keyspace.put("stays", text(), None, at(0));
-        keyspace.lapse(Duration::from_millis(10), at(0));
-        assert!(keyspace.get("short", at(0)).is_none());
-        assert_eq!(keyspace.get("long", at(0)).unwrap().time_left(at(0)), Some(20));
-        assert!(keyspace.get("stays", at(0)).is_some());
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the same random steps on the embedded engine, which is the specification, and on a real Redis.
 //!
-//! Every reply is compared, and sometimes the whole state. `LOCKKEEPER_SEED` repeats a run, and `LOCKKEEPER_STEPS` sets
-//! its length.
+//! Every reply is compared, and sometimes the whole state. The server's clock moves only when the test moves it, so all
+//! times must be equal, and `LOCKKEEPER_SEED` repeats a run exactly. `LOCKKEEPER_STEPS` sets its length.
 
 mod moves;
 mod sides;
@@ -10,14 +10,15 @@ mod walk;
 
 use std::fmt::Debug;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{Need, RedisServer, needs, real_time};
 
 use self::moves::Moves;
 use self::tally::Tally;
-use self::walk::{Disagreement, Walk};
+use self::walk::{Disagreement, PATIENCE, Walk};
 use crate::engine::{
     Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, Operation, READER,
     Release, SEMAPHORE, Step, Target, WRITER, Waiting,
@@ -25,9 +26,16 @@ use crate::engine::{
 
 const STEPS: u64 = 100_000;
 
-const WALKS: u32 = 4;
+/// This many walks run at the same time, each on its own server.
+const WALKS: u64 = 4;
 
-const MAX_ROUNDS: u64 = 30;
+const MAX_ROUNDS: u64 = 10;
+
+/// The server time at which walks begin, in microseconds since 1970.
+const EPOCH: u64 = 1_800_000_000_000_000;
+
+/// The server has [`PATIENCE`] for this many moves.
+const MOVES_PER_LIMIT: u64 = 500;
 
 /// A change to a step before the embedded engine runs it.
 type Alteration = fn(&mut Step);
@@ -52,49 +60,50 @@ fn seed() -> u64 {
     seed
 }
 
-/// Runs one walk. `altered` changes each step for the embedded engine. Walks with different numbers can share a server.
-async fn walk(
-    server: &RedisServer,
-    number: u32,
-    seed: u64,
-    steps: u64,
-    altered: Alteration,
-) -> Result<Tally, Disagreement> {
-    let mut moves = Moves::new(number, seed.wrapping_add(number.into()));
-    let mut walk = Walk::begin(server, number, moves.targets(), altered).await;
-    for _ in 0..steps {
-        let next = moves.next();
-        walk.make(&next, &mut moves).await?;
+/// Runs one walk. `altered` changes each step for the embedded engine.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) -> Result<Tally, Disagreement> {
+    // No timer fires while a blocking task runs. Otherwise a stall would make the engine repeat a request.
+    let (_is_walking, ended) = mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv());
+    let mut moves = Moves::new(seed);
+    let begin = Walk::begin(server, EPOCH + seed % 1_000, moves.targets(), altered);
+    let mut walk = real_time::timeout(PATIENCE, begin).await.unwrap();
+    for _ in 0..steps.div_ceil(MOVES_PER_LIMIT) {
+        let some_moves = async {
+            for _ in 0..MOVES_PER_LIMIT {
+                walk.advance(&mut moves).await?;
+            }
+            Ok(())
+        };
+        real_time::timeout(PATIENCE, some_moves).await.unwrap()?;
     }
     walk.end().await
 }
 
-#[tokio::test]
-async fn both_engines_answer_alike() {
+#[test]
+fn both_engines_answer_alike() {
+    needs!(Need::CCompiler);
     let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(STEPS));
-    let server = RedisServer::start();
+    let run = |number| {
+        let (server, seed) = (RedisServer::builder().own_clock().start(), seed.wrapping_add(number));
+        let outcome = walk(&server, seed, steps.div_ceil(WALKS), |_| ());
+        outcome.unwrap_or_else(|disagreement| panic!("LOCKKEEPER_SEED={seed}: {disagreement}"))
+    };
     let mut tally = Tally::default();
-    // Each delay can cost a walk its state, and so its rarer replies. A busy machine makes up for them in more rounds.
+    // A round may miss a rare reply by chance.
     for round in 0..MAX_ROUNDS {
-        let first_seed = seed.wrapping_add(round * u64::from(WALKS));
-        // Concurrent walks keep both the server and this process busy.
-        let walks = (0..WALKS).map(|number| walk(&server, number, first_seed, steps.div_ceil(WALKS.into()), |_| ()));
-        let outcomes = futures_util::future::try_join_all(walks).await;
-        let mut tallies =
-            outcomes.unwrap_or_else(|disagreement| panic!("LOCKKEEPER_SEED={first_seed}\n{disagreement}"));
-        tallies.push(tally);
-        tally = Tally::sum(tallies);
-        println!("{tally}");
-        let is_undisturbed = !tally.was_disturbed(steps);
-        if is_undisturbed {
-            tally.assert_it_was_exact(steps);
-        }
-        // A short round may also miss a rare reply by chance.
-        if (is_undisturbed && steps >= STEPS) || tally.too_rare(steps).is_empty() {
+        thread::scope(|scope| {
+            let start = |number| scope.spawn(move || run(round * WALKS + number));
+            let walks: Vec<_> = (0..WALKS).map(start).collect();
+            walks.into_iter().for_each(|walk| tally.add(walk.join().unwrap()));
+        });
+        if tally.too_rare(steps).is_empty() {
             break;
         }
     }
-    assert_eq!(tally.too_rare(steps), [""; 0], "{tally}");
+    println!("{tally:?}");
+    assert_eq!(tally.too_rare(steps), [""; 0]);
 }
 
 /// The barrier action of a step, if it has one.
@@ -359,22 +368,13 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
 ];
 
-#[tokio::test]
-async fn every_planted_difference_is_found() {
-    let seed = seed();
-    let server = RedisServer::start();
+#[test]
+fn every_planted_difference_is_found() {
+    needs!(Need::CCompiler);
+    let (seed, server) = (seed(), RedisServer::builder().own_clock().start());
     for &(difference, altered) in PLANTED {
         // Some differences show only in a rare state, which one walk may miss.
-        let mut walks = 0;
-        while walk(&server, 0, seed.wrapping_add(walks), STEPS_TO_FIND, altered)
-            .await
-            .is_ok()
-        {
-            walks += 1;
-            assert!(
-                walks < 20,
-                "not found in {walks} walks of {STEPS_TO_FIND} steps: {difference}"
-            );
-        }
+        let is_found = (0..20).any(|number| walk(&server, seed.wrapping_add(number), STEPS_TO_FIND, altered).is_err());
+        assert!(is_found, "not found in 20 walks of {STEPS_TO_FIND} steps: {difference}");
     }
 }

@@ -8,110 +8,69 @@ use lockkeeper_testkit::RedisServer;
 use redis::aio::MultiplexedConnection;
 use tokio::runtime::Handle;
 
-use super::walk::PATIENCE;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::embedded::tests::{Foreign, HandClock};
 use crate::backend::redis::{RedisConfig, RedisEngine};
-use crate::base::clock::SystemClock;
 
-/// Each helper script also returns the server time, which sets the embedded engine's clock.
-const TIME: &str = "local time = redis.call('TIME') local now = time[1] * 1000000 + time[2] ";
-const LAPSE: &str = "for _, key in ipairs(redis.call('KEYS', '*')) do
-    local left = redis.call('PTTL', key)
-    if left >= 0 then redis.call('PEXPIRE', key, left - ARGV[1]) end
-    if redis.call('TYPE', key).ok == 'zset' then
-        local scores = redis.call('ZRANGE', key, 0, -1, 'WITHSCORES')
-        for i = 1, #scores, 2 do
-            if tonumber(scores[i + 1]) > 0 and tonumber(scores[i + 1]) < 922337203685477 then
-                redis.call('ZINCRBY', key, -ARGV[1], scores[i])
-            end
-        end
-    end
-end
-return {now}";
 const WRITE: &str = "redis.call('DEL', KEYS[1])
 redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))
-if ARGV[1] ~= '' then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
-return {now}";
-const REMOVE: &str = "redis.call('DEL', KEYS[1]) return {now}";
-const TTLS: &str = "local reply = {now}
+if ARGV[1] ~= '' then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end";
+const TTLS: &str = "local reply = {}
 for _, key in ipairs(redis.call('KEYS', '*')) do
-    reply[#reply + 1] = key
-    reply[#reply + 1] = redis.call('PTTL', key)
+    reply[#reply + 1] = {key, redis.call('PTTL', key)}
 end
 return reply";
 
-/// The two engines, with direct access to their keys. The embedded one runs on the server's time.
-pub(super) struct Sides {
+/// The two engines, with direct access to their keys. Both go by one clock, which stands still during a step.
+pub(super) struct Sides<'a> {
     pub(super) redis: Arc<RedisEngine>,
     pub(super) embedded: EmbeddedEngine,
-    pub(super) connection: MultiplexedConnection,
+    /// The server time in microseconds since 1970.
+    pub(super) now: u64,
+    server: &'a RedisServer,
+    connection: MultiplexedConnection,
     clock: Arc<HandClock>,
-    epoch: u64,
 }
 
-async fn time_on_redis(connection: &mut MultiplexedConnection) -> u64 {
-    let (seconds, microseconds): (u64, u64) = redis::cmd("TIME").query_async(connection).await.unwrap();
-    seconds * 1_000_000 + microseconds
-}
-
-impl Sides {
-    /// Both empty.
-    pub(super) async fn begin(server: &RedisServer, database: u32) -> Self {
-        let mut connection = server.connection_for_db(database).await;
-        let () = redis::cmd("FLUSHDB").query_async(&mut connection).await.unwrap();
-        let mut config = RedisConfig::from_url(&server.url_for_db(database)).unwrap();
-        // A stall must not end a connection, and with it the subscriptions that the steps count.
-        (config.options.connect_limit, config.heartbeat) = (PATIENCE, PATIENCE);
+impl<'a> Sides<'a> {
+    /// Both empty, at the server time `now`.
+    pub(super) async fn begin(server: &'a RedisServer, now: u64) -> Self {
+        let mut connection = server.connection().await;
+        // The server then expires keys only during a request, so never while its clock is being written.
+        let mut reset = redis::pipe();
+        reset.cmd("DEBUG").arg(("SET-ACTIVE-EXPIRE", 0)).cmd("FLUSHDB");
+        reset.exec_async(&mut connection).await.unwrap();
+        server.stop_clock(now);
+        let (embedded, clock) = EmbeddedEngine::by_hand(now);
         // A batch of one step pauses batching briefly, so both kinds of script run.
-        let config = config.batching_eagerly();
-        let redis = RedisEngine::connect(config, Arc::new(SystemClock), Handle::current());
-        let redis = redis.await.unwrap_or_else(|error| panic!("{error}"));
-        let epoch = time_on_redis(&mut connection).await;
-        let (embedded, clock) = EmbeddedEngine::by_hand(epoch);
+        let config = RedisConfig::from_url(&server.url()).unwrap().batching_eagerly();
+        let redis = RedisEngine::connect(config, clock.clone(), Handle::current());
         Self {
-            redis,
+            redis: redis.await.unwrap_or_else(|error| panic!("{error}")),
             embedded,
+            now,
+            server,
             connection,
             clock,
-            epoch,
         }
-    }
-
-    /// Advances the embedded engine to this server time.
-    pub(super) fn set_time(&self, server_time: u64) {
-        self.clock.set(server_time.saturating_sub(self.epoch));
     }
 
     async fn script<T: redis::FromRedisValue>(&mut self, source: &str, key: &str, arguments: &[&str]) -> T {
-        let script = redis::Script::new(&format!("{TIME}{source}"));
-        let mut call = script.prepare_invoke();
-        call.key(key);
-        for argument in arguments {
-            call.arg(argument);
-        }
-        call.invoke_async(&mut self.connection).await.unwrap()
+        let mut call = redis::cmd("EVAL");
+        call.arg((source, 1, key, arguments));
+        call.query_async(&mut self.connection).await.unwrap()
     }
 
-    /// Lets `span` pass on both engines, or a little more if a key would then expire within `unsure`.
-    pub(super) async fn lapse(&mut self, mut span: Duration, unsure: Duration) {
-        let ttls: Vec<_> = self
-            .embedded
-            .ttls()
-            .into_values()
-            .flatten()
-            .map(Duration::from_millis)
-            .collect();
-        while ttls
-            .iter()
-            .any(|&left| left + unsure > span && left < span + unsure * 2)
-        {
-            span += unsure;
+    /// Lets these milliseconds pass on both engines, or a few more if a key would expire just then.
+    ///
+    /// Redis keeps a key during the millisecond of its expiry, and the model does not.
+    pub(super) fn lapse(&mut self, mut milliseconds: u64) {
+        while self.embedded.has_ttl(milliseconds) {
+            milliseconds += 1;
         }
-        let milliseconds = span.as_millis().to_string();
-        let [now]: [u64; 1] = self.script(LAPSE, "", &[&milliseconds]).await;
-        self.set_time(now);
-        self.embedded.lapse(span);
+        self.now += milliseconds * 1_000;
+        self.clock.advance(Duration::from_millis(milliseconds));
+        self.server.stop_clock(self.now);
     }
 
     pub(super) async fn write(&mut self, key: &str, value: &Foreign, life: Option<u64>) {
@@ -147,32 +106,24 @@ impl Sides {
                 );
             }
         }
-        let [now]: [u64; 1] = self.script(WRITE, key, &arguments).await;
-        self.set_time(now);
+        let () = self.script(WRITE, key, &arguments).await;
         self.embedded.put_foreign(key, value.clone(), life);
     }
 
     pub(super) async fn remove(&mut self, key: &str) {
-        let [now]: [u64; 1] = self.script(REMOVE, key, &[]).await;
-        self.set_time(now);
+        redis::cmd("DEL")
+            .arg(key)
+            .exec_async(&mut self.connection)
+            .await
+            .unwrap();
         self.embedded.remove_key(key);
     }
 
-    pub(super) async fn clear(&mut self) {
-        let () = redis::cmd("FLUSHDB").query_async(&mut self.connection).await.unwrap();
-        self.embedded.clear();
-    }
-
-    /// Reads the TTL of each key on Redis in milliseconds, and advances the embedded engine to that time.
+    /// The TTL of each key on Redis, in milliseconds.
     pub(super) async fn ttls_on_redis(&mut self) -> BTreeMap<String, Option<u64>> {
-        let reply: Vec<redis::Value> = self.script(TTLS, "", &[]).await;
-        self.set_time(redis::from_redis_value(reply[0].clone()).unwrap());
-        let pairs = reply[1..].chunks(2).map(|pair| {
-            let key = redis::from_redis_value(pair[0].clone()).unwrap();
-            let left: i64 = redis::from_redis_value(pair[1].clone()).unwrap();
-            (key, u64::try_from(left).ok())
-        });
-        pairs.collect()
+        let ttls: Vec<(String, i64)> = self.script(TTLS, "", &[]).await;
+        let ttls = ttls.into_iter().map(|(key, left)| (key, u64::try_from(left).ok()));
+        ttls.collect()
     }
 
     pub(super) async fn scores_on_redis(&mut self, key: &str) -> Option<BTreeMap<String, i64>> {

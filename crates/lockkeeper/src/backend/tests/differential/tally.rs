@@ -1,7 +1,6 @@
 //! Counts the cases that a walk covered.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use super::moves::fair_waiters;
 use crate::engine::{
@@ -9,39 +8,18 @@ use crate::engine::{
     WRITER,
 };
 
-/// Most times agree within this many milliseconds: one engine rounds down, the other up.
-const ROUNDING: u64 = 2;
-
 /// The coverage of a walk. A walk that met too few cases proves nothing.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Tally {
     /// How often which reply was seen.
     replies: BTreeMap<&'static str, u64>,
-    times: u64,
-    inexact_times: u64,
-    pub(super) caught_up: u64,
-    pub(super) started_over: u64,
 }
 
 impl Tally {
-    pub(super) fn sum(tallies: Vec<Self>) -> Self {
-        let mut sum = Self::default();
-        for tally in tallies {
-            for (reply, count) in tally.replies {
-                *sum.replies.entry(reply).or_default() += count;
-            }
-            sum.times += tally.times;
-            sum.inexact_times += tally.inexact_times;
-            sum.caught_up += tally.caught_up;
-            sum.started_over += tally.started_over;
+    pub(super) fn add(&mut self, other: Self) {
+        for (reply, count) in other.replies {
+            *self.replies.entry(reply).or_default() += count;
         }
-        sum
-    }
-
-    /// Records the difference between two compared times, in milliseconds.
-    pub(super) fn note_time(&mut self, difference: u64) {
-        self.times += 1;
-        self.inexact_times += u64::from(difference > ROUNDING);
     }
 
     /// Counts a hand-off message by its type.
@@ -176,28 +154,7 @@ impl Tally {
         rare
     }
 
-    /// Whether the machine was too busy to run nearly all of `steps` moves without a delay.
-    pub(super) fn was_disturbed(&self, steps: u64) -> bool {
-        self.caught_up * 200 > steps
-    }
-
-    /// Checks what holds only without delays: few moves were skipped, and the times agreed closely.
-    pub(super) fn assert_it_was_exact(&self, steps: u64) {
-        assert!(self.started_over * 100 <= steps, "started over too often: {self}");
-        assert!(self.inexact_times * 20 <= self.times, "times differ too often: {self}");
-    }
-
     fn seen(&self, reply: &str) -> u64 {
         self.replies.get(reply).copied().unwrap_or(0)
-    }
-}
-
-impl fmt::Display for Tally {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?}, of {} times left {} differed by more than {ROUNDING} ms, held up {} times, started over {} times",
-            self.replies, self.times, self.inexact_times, self.caught_up, self.started_over
-        )
     }
 }

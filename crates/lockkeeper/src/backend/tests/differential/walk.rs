@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper_testkit::{RedisServer, wait_until};
 
@@ -12,23 +12,9 @@ use super::moves::{Move, Moves, PROCESS, fair_waiters};
 use super::sides::Sides;
 use super::tally::Tally;
 use crate::backend::recipes::keys::CLOCK_KEY;
-use crate::base::lease::whole_milliseconds;
-use crate::engine::{
-    Acquired, Cause, Engine, Inspect, Lane, Notice, Outcome, ParticipantState, Released, Reply, Step, StepError,
-    Subscription, Target,
-};
+use crate::engine::{Acquired, Cause, Engine, Inspect, Lane, Notice, Reply, Step, StepError, Subscription, Target};
 
-/// Times may differ by this plus the delay of the call. Redis counts an expiry from its command, which may run later
-/// than the time that the script returns.
-const TOLERANCE: Duration = Duration::from_millis(25);
-
-/// If a key expires within this time of a step, plus the step's delay, either reply is right.
-const UNSURE: Duration = Duration::from_millis(40);
-
-/// After a slower call, the embedded engine adopts the server's TTLs.
-const QUICK: Duration = Duration::from_millis(10);
-
-/// The limit of every request. Only replies are compared, however long a busy machine takes for them.
+/// Only replies are compared, however long a busy machine takes for them.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 const HISTORY: usize = 40;
@@ -41,17 +27,14 @@ pub(super) struct Disagreement {
 
 impl fmt::Display for Disagreement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "the last moves, and where they led:")?;
-        for line in &self.history {
-            writeln!(f, "  {line}")?;
-        }
-        write!(f, "{}", self.what)
+        writeln!(f, "{}\nthe moves that led there, the last one first:", self.what)?;
+        self.history.iter().rev().try_for_each(|line| writeln!(f, "  {line}"))
     }
 }
 
 /// One walk on both sides.
-pub(super) struct Walk {
-    sides: Sides,
+pub(super) struct Walk<'a> {
+    sides: Sides<'a>,
     altered: Alteration,
     history: VecDeque<String>,
     tally: Tally,
@@ -61,9 +44,9 @@ pub(super) struct Walk {
     handoffs: Vec<Vec<Notice>>,
 }
 
-impl Walk {
-    pub(super) async fn begin(server: &RedisServer, number: u32, targets: &[Arc<Target>], altered: Alteration) -> Self {
-        let sides = Sides::begin(server, number).await;
+impl<'a> Walk<'a> {
+    pub(super) async fn begin(server: &'a RedisServer, now: u64, targets: &[Arc<Target>], altered: Alteration) -> Self {
+        let sides = Sides::begin(server, now).await;
         let mut heard = Vec::new();
         // Some channels have a listener and some have none.
         let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
@@ -81,10 +64,7 @@ impl Walk {
         {
             let pair = [sides.redis.listen(channel), sides.embedded.listen(channel)];
             for subscription in &pair {
-                let live = subscription.channel().becomes_live();
-                tokio::time::timeout(PATIENCE, live)
-                    .await
-                    .expect("the subscription is confirmed");
+                subscription.channel().becomes_live().await;
             }
             heard.push(pair);
         }
@@ -110,66 +90,33 @@ impl Walk {
         }
     }
 
-    pub(super) async fn make(&mut self, next: &Move, moves: &mut Moves) -> Result<(), Disagreement> {
+    /// Makes the next move.
+    pub(super) async fn advance(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
+        self.sides.lapse(moves.pause());
+        let next = moves.next(self.sides.now);
         if self.history.len() == HISTORY {
             self.history.pop_front();
         }
-        self.history.push_back(next.to_string());
-        let began = Instant::now();
-        if self.sides.embedded.is_near_an_expiry(UNSURE * 4) {
-            self.sides.lapse(UNSURE * 8, UNSURE).await;
-        }
+        self.history.push_back(format!("at {}: {next}", self.sides.now / 1_000));
         match next {
-            Move::Step(step) => self.step(step, moves).await?,
-            Move::Lapse(span) => self.sides.lapse(*span, UNSURE).await,
-            Move::Write { key, value, life } => self.sides.write(key, value, *life).await,
-            Move::Remove(key) => self.sides.remove(key).await,
+            Move::Step(step) => self.step(&step, moves).await?,
+            Move::Lapse(milliseconds) => self.sides.lapse(milliseconds),
+            Move::Write { key, value, life } => self.sides.write(&key, &value, life).await,
+            Move::Remove(key) => self.sides.remove(&key).await,
             Move::CompareAll => self.compare_all(moves).await?,
-        }
-        if began.elapsed() > QUICK {
-            self.catch_up(began.elapsed()).await;
         }
         Ok(())
     }
 
-    /// Adopts the server's expiries where the delay `held_up` explains the difference.
-    async fn catch_up(&mut self, held_up: Duration) {
-        self.tally.caught_up += 1;
-        for _ in 0..100 {
-            let began = Instant::now();
-            let ttls = self.sides.ttls_on_redis().await;
-            if began.elapsed() < QUICK {
-                if self.sides.embedded.is_near_an_expiry(UNSURE + held_up) {
-                    self.start_over().await;
-                }
-                self.sides.embedded.adopt_ttls(&ttls, TOLERANCE + held_up);
-                return;
-            }
+    fn compare<T: PartialEq + fmt::Debug>(&self, what: &str, reported: &T, expected: &T) -> Result<(), Disagreement> {
+        if reported == expected {
+            return Ok(());
         }
-        self.start_over().await;
-    }
-
-    /// Clears both engines after a delay has made the order of an expiry and a step unknown.
-    async fn start_over(&mut self) {
-        self.tally.started_over += 1;
-        // The server reads any late duplicate request before the second clear.
-        self.sides.clear().await;
-        self.sides.clear().await;
+        Err(self.disagree(format!("{what}\nredis    {reported:?}\nembedded {expected:?}")))
     }
 
     async fn step(&mut self, step: &Step, moves: &mut Moves) -> Result<(), Disagreement> {
-        let (began, requests) = (Instant::now(), self.sides.redis.round_trips());
         let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), PATIENCE).await;
-        if let Ok(answer) = &reported {
-            self.sides.set_time(answer.stamp);
-        }
-        let held_up = began.elapsed();
-        // If the request was hedged, the first one may have run at an unknown time.
-        let is_repeated = held_up > QUICK && self.sides.redis.round_trips() > requests + 1;
-        if is_repeated || self.sides.embedded.is_near_an_expiry(UNSURE + held_up) {
-            self.start_over().await;
-            return Ok(());
-        }
         let mut expected_step = step.clone();
         (self.altered)(&mut expected_step);
         let expected = self.sides.embedded.perform_now(expected_step);
@@ -190,52 +137,21 @@ impl Walk {
         if let Some(line) = self.history.back_mut() {
             *line += &format!(": {reported:?}");
         }
-        let (reported, expected) = (self.without_times(reported), self.without_times(expected));
-        let (times, expected_times) = (reported.1, expected.1);
-        if reported.0 != expected.0 || !self.times_agree(&times, &expected_times, held_up) {
-            return Err(self.disagree(format!(
-                "redis    {:?} {times:?}\nembedded {:?} {expected_times:?}",
-                reported.0, expected.0
-            )));
-        }
-        Ok(())
+        self.compare("the reply", &comparable(reported), &comparable(expected))
     }
 
     /// Compares every key's TTL, every name's inspection, the tokens and the yield records.
     async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
-        let began = Instant::now();
-        let on_redis = self.sides.ttls_on_redis().await;
-        let held_up = began.elapsed();
-        let embedded = self.sides.embedded.ttls();
-        if self.sides.embedded.is_near_an_expiry(UNSURE + held_up) {
-            self.start_over().await;
-            return Ok(());
-        }
-        let keys_agree = on_redis.keys().eq(embedded.keys());
-        let (times, expected): (Vec<_>, Vec<_>) = (
-            on_redis.values().copied().collect(),
-            embedded.values().copied().collect(),
-        );
-        if !keys_agree || !self.times_agree(&times, &expected, held_up) {
-            return Err(self.disagree(format!("redis    {on_redis:?}\nembedded {embedded:?}")));
-        }
-        let (reported, expected) = (
-            self.sides.scores_on_redis(CLOCK_KEY).await,
-            self.sides.embedded.scores(CLOCK_KEY),
-        );
-        if reported != expected {
-            return Err(self.disagree(format!("{CLOCK_KEY}\nredis    {reported:?}\nembedded {expected:?}")));
-        }
+        let (mut reported, mut expected) = (self.sides.ttls_on_redis().await, self.sides.embedded.ttls());
+        reported.retain(|key, ttl| expected.get(key) != Some(ttl) || expected.remove(key).is_none());
+        self.compare("the TTLs that differ", &reported, &expected)?;
+        let reported = self.sides.scores_on_redis(CLOCK_KEY).await;
+        self.compare(CLOCK_KEY, &reported, &self.sides.embedded.scores(CLOCK_KEY))?;
         for target in moves.targets().to_vec() {
-            let name = target.name.clone();
-            let began = Instant::now();
-            self.step(&Step::Inspect(Inspect(name)), moves).await?;
+            self.step(&Step::Inspect(Inspect(target.name.clone())), moves).await?;
             for key in [target.token_key(), target.peer_token_key(), target.yield_key()] {
                 let reported = self.sides.text_on_redis(key).await;
-                let expected = self.sides.embedded.text(key);
-                if reported != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4 + began.elapsed()) {
-                    return Err(self.disagree(format!("{key}\nredis    {reported:?}\nembedded {expected:?}")));
-                }
+                self.compare(key, &reported, &self.sides.embedded.text(key))?;
             }
         }
         Ok(())
@@ -243,10 +159,6 @@ impl Walk {
 
     /// Checks that both engines published the same signals.
     pub(super) async fn end(self) -> Result<Tally, Disagreement> {
-        if self.tally.started_over > 0 {
-            // A skipped step may have published on one engine only.
-            return Ok(self.tally);
-        }
         for ((pair, counts), handoffs) in self.heard.iter().zip(&self.counts).zip(&self.handoffs) {
             let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
             let expected = since(1);
@@ -266,57 +178,17 @@ impl Walk {
         }
         Ok(self.tally)
     }
+}
 
-    fn times_agree(&mut self, reported: &[Option<u64>], expected: &[Option<u64>], held_up: Duration) -> bool {
-        reported.len() == expected.len()
-            && reported.iter().zip(expected).all(|pair| match pair {
-                (Some(reported), Some(expected)) => {
-                    let difference = reported.abs_diff(*expected);
-                    self.tally.note_time(difference);
-                    Duration::from_millis(difference) <= TOLERANCE + held_up
-                }
-                (reported, expected) => reported == expected,
-            })
+/// Removes what the engines need not agree on: the order of holders, and the message of an error.
+fn comparable(mut outcome: Result<Reply, StepError>) -> Result<Reply, StepError> {
+    match &mut outcome {
+        Ok(Reply::Inspected(inspection)) => inspection.holders.sort_by(|a, b| a.owner.cmp(&b.owner)),
+        Err(StepError {
+            cause: Cause::Refused(_, detail),
+            ..
+        }) => detail.clear(),
+        _ => {}
     }
-
-    /// Removes the times from a reply, which are compared with a tolerance, and the messages of errors.
-    fn without_times(&self, mut outcome: Result<Reply, StepError>) -> (Result<Reply, StepError>, Vec<Option<u64>>) {
-        let mut times = Vec::new();
-        match &mut outcome {
-            Ok(Reply::Acquired(Acquired::Busy(busy))) => {
-                times.push(busy.time_left.take());
-                times.push(busy.retry_after.take());
-            }
-            Ok(Reply::Operated(Outcome::Latch { time_left, .. })) => times.push(time_left.take()),
-            Ok(Reply::Released(Released::Cooldown { time_left })) => times.push(time_left.take()),
-            Ok(Reply::Operated(Outcome::ParticipantState(ParticipantState::Waiting { time_left, .. }))) => {
-                times.push(time_left.take());
-            }
-            Ok(Reply::Inspected(inspection)) => {
-                times.push(inspection.cooldown.take().map(whole_milliseconds));
-                inspection.holders.sort_by(|a, b| a.owner.cmp(&b.owner));
-                for holder in &mut inspection.holders {
-                    times.push(holder.held_for.take().map(whole_milliseconds));
-                }
-                times.extend(
-                    inspection
-                        .holders
-                        .iter_mut()
-                        .map(|holder| holder.time_left.take().map(whole_milliseconds)),
-                );
-                times.extend(
-                    inspection
-                        .waiting
-                        .iter_mut()
-                        .map(|waiter| waiter.time_left.take().map(whole_milliseconds)),
-                );
-            }
-            Err(StepError {
-                cause: Cause::Refused(_, detail),
-                ..
-            }) => detail.clear(),
-            _ => {}
-        }
-        (outcome, times)
-    }
+    outcome
 }

@@ -10,7 +10,7 @@ impl fmt::Display for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Step(step) => describe(step, f),
-            Self::Lapse(span) => write!(f, "lapse of {span:?}"),
+            Self::Lapse(milliseconds) => write!(f, "lapse of {milliseconds} ms"),
             Self::Write { key, value, life } => write!(f, "write {key:?} {value:?} life {life:?}"),
             Self::Remove(key) => write!(f, "remove {key:?}"),
             Self::CompareAll => f.write_str("compare all"),

@@ -33,7 +33,6 @@ impl Moves {
         Step::Acquire(Acquire {
             waiting: (what < 11).then(|| Waiting {
                 waited: [0, 0, 1_000][self.random.usize(0..3)],
-                // The deadline of a wake-up record passes only in real time.
                 grace: [1, 5_000, 200_000][self.random.usize(0..3)],
             }),
             ..Acquire::new(&target, &owner, 60_000)

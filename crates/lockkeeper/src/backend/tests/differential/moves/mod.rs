@@ -7,7 +7,6 @@ mod steps;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use fastrand::Rng;
 
@@ -24,8 +23,8 @@ use crate::engine::{
 /// The next event on both engines.
 pub(super) enum Move {
     Step(Step),
-    /// Time passes.
-    Lapse(Duration),
+    /// This many milliseconds pass.
+    Lapse(u64),
     /// Another client writes a key, with an optional TTL in milliseconds.
     Write {
         key: String,
@@ -100,10 +99,9 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// Each walk number has its own names.
-    pub(super) fn new(walk: u32, seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         let target = |name: &str, kind| {
-            let name = Name::new(&format!("{name}/{walk}")).expect("these are good names");
+            let name = Name::new(name).expect("these are good names");
             Arc::new(Target::new(kind, name))
         };
         let targets = NAMES
@@ -161,14 +159,21 @@ impl Moves {
             .insert(index.expect("only known targets are asked for"), owner.clone());
     }
 
-    pub(super) fn next(&mut self) -> Move {
+    /// The milliseconds before the next move. Without any, a token cannot come from the clock.
+    pub(super) fn pause(&mut self) -> u64 {
+        [0, 0, 0, 1, 1, 1, 1, 5][self.random.usize(0..8)]
+    }
+
+    /// The next move, at the server time `now` in microseconds.
+    pub(super) fn next(&mut self, now: u64) -> Move {
+        let now = i64::try_from(now).expect("a plausible time");
         if let Some(step) = self.planned.take() {
             return Move::Step(step);
         }
         match self.random.u32(0..1120) {
             0..240 => Move::Step(self.acquire()),
             240..316 => Move::Step(self.queue_step()),
-            316..320 => self.write_yield(),
+            316..320 => self.write_yield(now),
             320..370 => self.barrier(),
             370..420 => Move::Step(self.convert()),
             420..570 => Move::Step(self.release()),
@@ -179,9 +184,9 @@ impl Moves {
             830..860 => Move::Step(Step::Inspect(Inspect(self.target().1.name.clone()))),
             860..910 => Move::Lapse(self.lapse()),
             910..935 => self.write_name(),
-            935..940 => self.write_fair_queue(),
+            935..940 => self.write_fair_queue(now / 1_000),
             940..945 => self.write_rwlock(),
-            945..949 => self.write_permits(),
+            945..949 => self.write_permits(now / 1_000),
             949..955 => self.write_tokens(),
             955..975 => Move::Remove(self.target().1.name.as_str().to_owned()),
             975..980 => {
@@ -193,7 +198,7 @@ impl Moves {
                     _ => target.yield_key().to_owned(),
                 })
             }
-            980..983 => self.write_clock(),
+            980..983 => self.write_clock(now),
             983..985 => Move::Remove(self.targets[0].clock_key().to_owned()),
             985..995 => {
                 let target = self.target().1;
@@ -274,9 +279,9 @@ impl Moves {
     }
 
     /// Usually shorter than a lease, sometimes longer than the TTL of a queue.
-    fn lapse(&mut self) -> Duration {
+    fn lapse(&mut self) -> u64 {
         let longest = [2_000, 20_000, 100_000, 800_000][self.random.usize(0..4)];
-        Duration::from_millis(self.random.u64(1..=longest))
+        self.random.u64(1..=longest)
     }
 
     fn life(&mut self) -> Option<u64> {

@@ -1,17 +1,13 @@
 //! Generates writes by other clients.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use super::{Foreign, LARGEST_BLOCK, Move, Moves, NUMBER_NAMES, NUMBERS};
 use crate::backend::recipes::stored::{NEVER, grant_field};
 
 impl Moves {
     /// Writes held, expired or unlimited permits, a value of a wrong type, or a counter.
-    pub(super) fn write_permits(&mut self) -> Move {
+    pub(super) fn write_permits(&mut self, now_ms: i64) -> Move {
         let target =
             self.targets[self.targets.len() - 1 - self.random.usize(0..NUMBER_NAMES.len() * NUMBERS.len())].clone();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(now.as_millis()).unwrap_or(0);
         let mut ids: Vec<String> = self.permits[self.random.usize(0..self.permits.len())]
             .permits()
             .map(str::to_owned)
@@ -34,7 +30,7 @@ impl Moves {
                         .map(|id| {
                             (
                                 id,
-                                [now - 5_000, now + 5_000, now + 90_000, NEVER, -1][self.random.usize(0..5)],
+                                [now_ms - 5_000, now_ms + 5_000, now_ms + 90_000, NEVER, -1][self.random.usize(0..5)],
                             )
                         })
                         .collect(),
@@ -87,11 +83,9 @@ impl Moves {
         }
     }
 
-    /// Writes a yield record whose yield is long over, is in progress, or lies in the future. A walk is too fast to
-    /// earn many by itself.
-    pub(super) fn write_yield(&mut self) -> Move {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(now.as_micros()).unwrap_or(0);
+    /// Writes a yield record whose yield is long over, is in progress, or lies in the future. A walk earns few
+    /// by itself.
+    pub(super) fn write_yield(&mut self, now: i64) -> Move {
         let ends = now + [-5_000_000, -100_000, 90_000, 3_600_000_000][self.random.usize(0..4)];
         let polled = [0, now + 30_000_000][self.random.usize(0..2)];
         Move::Write {
@@ -102,10 +96,8 @@ impl Moves {
     }
 
     /// Writes fair waiters with future, past or missing timeouts, or a value of a wrong type.
-    pub(super) fn write_fair_queue(&mut self) -> Move {
+    pub(super) fn write_fair_queue(&mut self, now_ms: i64) -> Move {
         let target = self.target().1;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(now.as_millis()).unwrap_or(0);
         let mut waiters = vec!["a-java-service:17".to_owned(), self.owner().as_str().to_owned()];
         if self.random.bool() {
             waiters.reverse();
@@ -116,7 +108,7 @@ impl Moves {
             _ => Foreign::Scores(
                 waiters
                     .into_iter()
-                    .map(|waiter| (waiter, now + [-5_000, 30_000, 300_000][self.random.usize(0..3)]))
+                    .map(|waiter| (waiter, now_ms + [-5_000, 30_000, 300_000][self.random.usize(0..3)]))
                     .collect(),
             ),
         };
@@ -180,10 +172,8 @@ impl Moves {
     }
 
     /// Writes the clock key as after a step of the server's clock, with or without a block, or with another type.
-    pub(super) fn write_clock(&mut self) -> Move {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mark =
-            i64::try_from(now.as_micros()).unwrap_or(0) + [-5_000_000, 2_000, 5_000_000][self.random.usize(0..3)];
+    pub(super) fn write_clock(&mut self, now: i64) -> Move {
+        let mark = now + [-5_000_000, 2_000, 5_000_000][self.random.usize(0..3)];
         let target = self.target().1;
         let block = (target.key().to_owned(), mark + self.random.i64(-2..3_000));
         let (value, life) = match self.random.u32(0..8) {

@@ -154,7 +154,7 @@ impl Moves {
         let target = Arc::new(Target::new(kind, target.name.clone()));
         let until = match self.random.u32(0..3) {
             0 => self.random.u64(0..1_000_000),
-            // Far ahead of every server's time, so that a seed replays whatever the time is.
+            // Far ahead of the server's time.
             _ => u64::from(u32::MAX) * 1_000_000,
         };
         let cooldown = Cooldown::ending_at(until, self.random.u64(0..=LONGEST_LEASE));
