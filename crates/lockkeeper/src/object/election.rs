@@ -197,7 +197,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
             answer = ask_until(core, Lane::Foreground, &target.name, until, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };
-        let answer = answer.map_err(|error| error.into_error("reading the leader", target))?;
+        let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;
         let found = answer.reply;
         let holder = found.holders.into_iter().next();
         match (found.kind, found.candidate, found.token, holder) {

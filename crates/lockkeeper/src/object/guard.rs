@@ -89,7 +89,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
             answer = ask_until(core, Lane::Foreground, &hold.target().name, until, renewal) => answer,
             reason = HoldHandle::new(inner).lost() => return Err(Error::Lost(reason)),
         };
-        let answer = answer.map_err(|error| error.into_error("extending the hold", hold.target()))?;
+        let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
             Renewed::Gone => hold.lose(LossReason::GoneOnServer),

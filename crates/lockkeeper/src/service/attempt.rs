@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::retry::ask_until;
+use super::retry::{FailureStreak, ask_until};
 use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
@@ -106,7 +106,7 @@ pub(super) struct Attempt {
 pub(super) enum AttemptOutcome {
     Granted(Grant),
     Busy(Busy),
-    Failed(StepError),
+    Failed(FailureStreak),
 }
 
 /// A successful attempt.
@@ -226,7 +226,7 @@ impl Attempt {
         self.replied_at.store(0, Ordering::Release);
         let answer = match ask_until(core, lane, &target.name, until, step).await {
             Ok(answer) => answer,
-            Err(error) => return AttemptOutcome::Failed(error),
+            Err(failures) => return AttemptOutcome::Failed(failures),
         };
         self.replied_at.store(answer.stamp, Ordering::Release);
         let mut grant = match answer.reply {
@@ -246,7 +246,8 @@ impl Attempt {
                     Ok(terms) => terms,
                     Err(error) => {
                         self.step.requests.undo();
-                        return AttemptOutcome::Failed(StepError::none(Cause::Lease(Box::new(error))));
+                        let error = StepError::none(Cause::Lease(Box::new(error)));
+                        return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, core.clock_now()));
                     }
                 };
                 let mut grant = self.grant(since, 0, block);

@@ -46,7 +46,10 @@ pub(super) fn operate_within<'a>(
 
 /// Sends an operation, and retries transient failures up to `until`.
 pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, until: Moment) -> OperationFuture<'_> {
-    Box::pin(async move { ask_until(core, lane, &operation.target.name, until, || operation.clone()).await })
+    Box::pin(async move {
+        let answer = ask_until(core, lane, &operation.target.name, until, || operation.clone()).await;
+        answer.map_err(|failed| failed.error)
+    })
 }
 
 /// Performs a step without retries, for an operator who checks the result.

@@ -24,7 +24,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
     name: &Name,
     until: Moment,
     step: impl Fn() -> S,
-) -> Result<Answer<S::Reply>, StepError> {
+) -> Result<Answer<S::Reply>, FailureStreak> {
     let mut backoff = None;
     let mut late_retries = 0;
     let mut failures = None;
@@ -42,7 +42,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let now = core.clock_now();
         let again = match error.cause {
             // The error that caused the rollback says more. Waiters make a new attempt, with a new owner id.
-            Cause::Revoked => return Err(failures.map_or(error, |streak: FailureStreak| streak.error)),
+            Cause::Revoked => return Err(failures.unwrap_or(FailureStreak::of(error, sent, now))),
             Cause::Late if late_retries < MAX_LATE_RETRIES => {
                 late_retries += 1;
                 continue;
@@ -58,9 +58,9 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         // If the retry would come too late, fail now instead of sleeping first.
         let is_last = !error.is_transient() || again >= until;
-        let streak = FailureStreak::after(&core.settings, failures.take(), error, sent, now);
+        let streak = FailureStreak::of(error, sent, now).after(failures.take(), &core.settings, now);
         if is_last {
-            return Err(streak.error);
+            return Err(streak);
         }
         tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
         failures = Some(streak);
@@ -70,33 +70,39 @@ pub(crate) async fn ask_until<S: TypedStep>(
 
 /// Consecutive failed requests.
 #[derive(Clone, Debug)]
-pub(super) struct FailureStreak {
+pub(crate) struct FailureStreak {
     /// When the first of them was sent.
-    pub(super) since: Moment,
+    pub(super) sent: Moment,
+    /// When the last backlog showed that the server was answering.
+    backlog_at: Option<Moment>,
     /// The latest error that explains the failure.
-    pub(super) error: StepError,
+    pub(crate) error: StepError,
 }
 
 impl FailureStreak {
-    /// Adds a request that was sent at `sent` and has failed by `now`.
-    pub(super) fn after(
-        settings: &Settings,
-        streak: Option<Self>,
-        error: StepError,
-        sent: Moment,
-        now: Moment,
-    ) -> Self {
-        // The server is answering, so no outage has begun.
-        let sent = if error.cause == Cause::Backlog { now } else { sent };
-        let Some(mut streak) = streak else {
-            return Self { since: sent, error };
-        };
-        if error.cause == Cause::Backlog {
-            streak.since = now;
-        } else if is_long_silence(settings, now.since(sent)) {
-            streak.error.cause = error.cause.clone();
+    /// One request that was sent at `sent` and has failed by `now`.
+    pub(super) fn of(error: StepError, sent: Moment, now: Moment) -> Self {
+        let backlog_at = (error.cause == Cause::Backlog).then_some(now);
+        Self {
+            sent,
+            backlog_at,
+            error,
         }
-        streak.error.follow_with(error);
+    }
+
+    /// Since when the server may have been unavailable.
+    pub(super) fn since(&self) -> Moment {
+        self.backlog_at.unwrap_or(self.sent)
+    }
+
+    /// Joins these requests, which have failed by `now`, to the `earlier` ones.
+    pub(super) fn after(self, earlier: Option<Self>, settings: &Settings, now: Moment) -> Self {
+        let Some(mut streak) = earlier else { return self };
+        streak.backlog_at = streak.backlog_at.max(self.backlog_at);
+        if is_long_silence(settings, now.since(self.since())) {
+            streak.error.cause = self.error.cause.clone();
+        }
+        streak.error.follow_with(self.error);
         streak
     }
 }
@@ -132,8 +138,8 @@ mod tests {
             (&silence, 7, 5),
         ] {
             let error = StepError::possible(cause.clone());
-            let next = FailureStreak::after(&settings, streak.take(), error, at(sent), at(sent + 2));
-            assert_eq!(streak.insert(next).since, at(since));
+            let next = FailureStreak::of(error, at(sent), at(sent + 2)).after(streak.take(), &settings, at(sent + 2));
+            assert_eq!(streak.insert(next).since(), at(since));
         }
     }
 
@@ -143,7 +149,7 @@ mod tests {
         let silent_for = |millis| StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(millis)));
         let refused = StepError::none(Cause::Refused(Refusal::NotReady, "LOADING".to_owned()));
         let after = |known: Option<&FailureStreak>, error: &StepError| {
-            FailureStreak::after(&settings, known.cloned(), error.clone(), now, now)
+            FailureStreak::of(error.clone(), now, now).after(known.cloned(), &settings, now)
         };
 
         let slow = after(None, &silent_for(3));

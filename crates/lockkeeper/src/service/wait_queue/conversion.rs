@@ -13,6 +13,7 @@ use crate::engine::{Acquire, Cause, Lane, StepError};
 use crate::error::{Effect, Error, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
+use crate::service::retry::FailureStreak;
 
 impl GuardInner {
     /// Turns a write guard into a read guard of the queue `to`. The write hold ends even if the request fails.
@@ -27,7 +28,7 @@ impl GuardInner {
         let error = match conversion.run().await {
             AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(Error::Lost),
             AttemptOutcome::Busy(_) => StepError::none(Cause::NotHeld),
-            AttemptOutcome::Failed(error) => error,
+            AttemptOutcome::Failed(failures) => failures.error,
         };
         Err(error.into_error("downgrading", &to.target))
     }
@@ -67,7 +68,7 @@ impl GuardInner {
                 let (name, time_left) = (to.target.name.to_string(), None);
                 (Effect::None, Error::Busy { name, time_left })
             }
-            AttemptOutcome::Failed(error) => match error.cause {
+            AttemptOutcome::Failed(FailureStreak { error, .. }) => match error.cause {
                 Cause::NotHeld => return Err(lose(LossReason::GoneOnServer)),
                 _ => (error.effect, error.into_error("upgrading", &to.target)),
             },

@@ -160,9 +160,9 @@ impl Dispatcher {
                 state.refused(waiter, busy, seen, &core.settings, now);
                 self.leave_polling_to_first(state, seen);
             }),
-            AttemptOutcome::Failed(error) => queue.update(|state| {
+            AttemptOutcome::Failed(failures) => queue.update(|state| {
                 state.keep_entry(&attempt);
-                state.failed(&waiter.request, error, sent, &core.settings, now);
+                state.failed(&waiter.request, failures, &core.settings, now);
             }),
         }
     }

@@ -41,7 +41,7 @@ use self::waiter::LocalWaiter;
 use super::attempt::{Attempt, AttemptOutcome, Budget, Grant, Request};
 use super::hold::{Hold, HoldState};
 use super::holder_lookup::lookup_time;
-use super::retry::is_long_silence;
+use super::retry::{FailureStreak, is_long_silence};
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
 use crate::engine::{Cause, Lane, Released, StepError, Target};
@@ -166,20 +166,26 @@ impl WaitQueue {
         let reply = match attempt.run(core, Lane::Foreground, until).await {
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
             AttemptOutcome::Busy(busy) => Ok(busy),
-            AttemptOutcome::Failed(error) => Err(error),
+            AttemptOutcome::Failed(mut failures) => {
+                // The wait for the releases was silent too.
+                failures.sent = sent;
+                Err(failures)
+            }
         };
         revoke.disarm();
         let now = core.now();
         let queued = match reply {
             Ok(busy) if !waits => Err(self.busy_error(busy.member, busy.time_left.map(Duration::from_millis))),
-            Err(error) if !waits || !error.is_transient() => Err(error.into_error("acquiring", &self.target)),
+            Err(FailureStreak { error, .. }) if !waits || !error.is_transient() => {
+                Err(error.into_error("acquiring", &self.target))
+            }
             reply => self.update(|state| {
                 core.check_open()?;
                 let waiter = state.enqueue_first(request, started)?;
                 state.keep_entry(&attempt);
                 match reply {
                     Ok(busy) => state.refused(&waiter, busy, None, settings, now),
-                    Err(error) => state.failed(request, error, sent, settings, now),
+                    Err(failures) => state.failed(request, failures, settings, now),
                 }
                 Ok(waiter)
             }),

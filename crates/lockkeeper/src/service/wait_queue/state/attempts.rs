@@ -104,26 +104,19 @@ impl QueueState {
         self.dispatcher.last_refusal.map_or(0, |refusal| refusal.member)
     }
 
-    /// Records that an attempt sent at `sent` got an error or no reply.
-    pub(crate) fn failed(
-        &mut self,
-        request: &Request,
-        error: StepError,
-        sent: Moment,
-        settings: &Settings,
-        now: Moment,
-    ) {
+    /// Records that an attempt got an error or no reply.
+    pub(crate) fn failed(&mut self, request: &Request, failures: FailureStreak, settings: &Settings, now: Moment) {
         self.attempt_sent = None;
         self.end_grants_in_a_row();
-        if !error.is_transient() {
+        if !failures.error.is_transient() {
             self.dispatcher.pause = None;
             // Every waiter with the same spec would get the same error.
-            let error = error.into_error("acquiring", &self.target);
+            let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|waiter| waiter.request.spec == request.spec);
         }
-        let failures = FailureStreak::after(settings, self.failures.take(), error, sent, now);
+        let failures = failures.after(self.failures.take(), settings, now);
         let error = failures.error.clone().into_error("waiting", &self.target);
-        self.fail_unlimited(&error, failures.since, settings, now);
+        self.fail_unlimited(&error, failures.since(), settings, now);
         self.failures = Some(failures);
         self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
     }
@@ -134,7 +127,7 @@ impl QueueState {
         match &self.failures {
             Some(failures) if request.budget == Budget::Unlimited => {
                 // Stop when the server counts as unreachable, but leave it some time to reply.
-                let unreachable = failures.since.plus(settings.unreachable_after);
+                let unreachable = failures.since().plus(settings.unreachable_after);
                 until.min(unreachable.max(now.plus(settings.response_limit / 4)))
             }
             _ => until,
@@ -143,10 +136,10 @@ impl QueueState {
 
     /// The error for a wait that timed out at `end`, if the cause was an outage rather than contention.
     pub(crate) fn outage(&self, settings: &Settings, end: Moment, now: Moment) -> Option<StepError> {
-        if let Some(FailureStreak { since, error }) = &self.failures
-            && is_outage(settings, error, end.since(*since))
+        if let Some(failures) = &self.failures
+            && is_outage(settings, &failures.error, end.since(failures.since()))
         {
-            return Some(error.clone());
+            return Some(failures.error.clone());
         }
         let silent_for = end.since(match self.shared_hold() {
             Some(hold) => (hold.state(now) == HoldState::Doubtful).then_some(hold.grant.since)?,

@@ -16,6 +16,7 @@ use crate::engine::{
 };
 use crate::error::LossReason;
 use crate::service::hold::Hold;
+use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::state::{Admission, DispatcherPause, DispatcherStep};
 use crate::service::wait_queue::waiter::LocalWaiter;
 
@@ -253,7 +254,7 @@ impl Model {
             state.refused(&waiter, Busy::until(None), seen, settings, now);
         } else {
             let error = StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(1)));
-            state.failed(&waiter.request, error, now, settings, now);
+            state.failed(&waiter.request, FailureStreak::of(error, now, now), settings, now);
         }
     }
 

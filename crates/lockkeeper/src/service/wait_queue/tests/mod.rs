@@ -21,6 +21,7 @@ use crate::object::options::Options;
 use crate::service::attempt::{Attempt, Request};
 use crate::service::executor::Executor;
 use crate::service::hold::Hold;
+use crate::service::retry::FailureStreak;
 use crate::service::waiting::Polling;
 use crate::service::{Core, Settings};
 
@@ -234,9 +235,8 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
         let (began, settings) = (bench.now(), bench.settings.clone());
         bench.now += 2_000;
-        bench
-            .state
-            .failed(&waiter.request, silent(), began, &settings, bench.now());
+        let failures = FailureStreak::of(silent(), began, bench.now());
+        bench.state.failed(&waiter.request, failures, &settings, bench.now());
     };
     fail(&mut bench, &old);
     bench.now += 7_500;
@@ -247,6 +247,33 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     );
     assert!(Arc::ptr_eq(&bench.state.commands.fail[0].0, &old) && !Arc::ptr_eq(&old, &new));
     assert!(bench.state.has_waiters());
+}
+
+#[test]
+fn an_outage_counts_from_a_backlog_in_the_middle_of_an_attempt() {
+    let mut bench = Bench::new(&MUTEX);
+    let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    let (settings, silence) = (
+        bench.settings.clone(),
+        Cause::no_reply("answer", "host", Duration::from_secs(2)),
+    );
+    let mut outlasts = |causes: &[&Cause]| {
+        let mut failures = None;
+        for &cause in causes {
+            let sent = bench.now();
+            bench.now += 2_000;
+            let request = FailureStreak::of(StepError::possible(cause.clone()), sent, bench.now());
+            failures = Some(request.after(failures, &settings, bench.now()));
+        }
+        bench
+            .state
+            .failed(&waiter.request, failures.unwrap(), &settings, bench.now());
+        bench.state.has_waiters()
+    };
+    assert!(outlasts(&[&silence; 3]));
+    assert!(outlasts(&[&silence, &Cause::Backlog, &silence]));
+    assert!(outlasts(&[&silence; 3]));
+    assert!(!outlasts(&[&silence]));
 }
 
 #[test]
