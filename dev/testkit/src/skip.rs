@@ -47,6 +47,8 @@ pub enum Need {
     Tls,
     /// Linux and the compiler for [a server's own clock](crate::ServerBuilder::own_clock).
     CCompiler,
+    /// A Redis server whose clock [can be stopped](crate::RedisServer::stop_clock). Valkey 9.1 also reads the processor's.
+    StoppedClock,
     /// The program `openssl`.
     OpenSsl,
     /// A PostgreSQL server.
@@ -62,6 +64,9 @@ impl Need {
         match self {
             Self::Tls => crate::RedisServer::builder().can_speak_tls(),
             Self::CCompiler => is_available("Linux with a C compiler", crate::server::has_c_compiler()),
+            Self::StoppedClock => {
+                Self::CCompiler.is_available() && is_available("a server whose clock can be stopped", clock_stops())
+            }
             Self::OpenSsl => is_available("openssl", Command::new("openssl").arg("version").output().is_ok()),
             Self::Postgres => is_available("PostgreSQL", crate::postgres::has_server()),
             Self::PgBouncer => {
@@ -69,4 +74,17 @@ impl Need {
             }
         }
     }
+}
+
+fn clock_stops() -> bool {
+    const AT: (u64, u64) = (2_000_000_000, 0);
+    let server = crate::RedisServer::builder().own_clock().start();
+    server.stop_clock(AT.0 * 1_000_000);
+    let client = redis::Client::open(server.url()).expect("a valid URL");
+    let mut connection = client.get_connection().expect("the server answers");
+    (0..100).all(|_| {
+        redis::cmd("TIME")
+            .query(&mut connection)
+            .is_ok_and(|time: (u64, u64)| time == AT)
+    })
 }

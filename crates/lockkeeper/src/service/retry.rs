@@ -99,7 +99,8 @@ impl FailureStreak {
     pub(super) fn after(self, earlier: Option<Self>, settings: &Settings, now: Moment) -> Self {
         let Some(mut streak) = earlier else { return self };
         streak.backlog_at = streak.backlog_at.max(self.backlog_at);
-        if is_long_silence(settings, now.since(self.since())) {
+        let ends_a_silence = self.backlog_at.is_some() && matches!(streak.error.cause, Cause::NoReply(..));
+        if ends_a_silence || is_long_silence(settings, now.since(self.since())) {
             streak.error.cause = self.error.cause.clone();
         }
         streak.error.follow_with(self.error);
@@ -139,7 +140,8 @@ mod tests {
         ] {
             let error = StepError::possible(cause.clone());
             let next = FailureStreak::of(error, at(sent), at(sent + 2)).after(streak.take(), &settings, at(sent + 2));
-            assert_eq!(streak.insert(next).since(), at(since));
+            assert_eq!((next.since(), &next.error.cause), (at(since), cause));
+            streak = Some(next);
         }
     }
 

@@ -271,8 +271,6 @@ async fn a_shifted_clock_shortens_and_lengthens_ttls() {
     server.set_clock(61_000);
     assert!(time().await >= before + 60);
     assert_eq!(left().await, -2);
-    server.stop_clock(1_000_002);
-    assert_eq!(server.query::<(u64, u64)>(&cmd("TIME")).await, (1, 2));
     server.set_clock(0);
     server.restart_empty();
     assert!((before..before + 60).contains(&time().await));

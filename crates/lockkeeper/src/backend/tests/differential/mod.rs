@@ -29,7 +29,7 @@ const STEPS: u64 = 100_000;
 /// This many walks run at the same time, each on its own server.
 const WALKS: u64 = 4;
 
-const MAX_ROUNDS: u64 = 10;
+const MAX_ROUNDS: u64 = 3;
 
 /// The server time at which walks begin, in microseconds since 1970.
 const EPOCH: u64 = 1_800_000_000_000_000;
@@ -83,7 +83,7 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
 
 #[test]
 fn both_engines_answer_alike() {
-    needs!(Need::CCompiler);
+    needs!(Need::StoppedClock);
     let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(STEPS));
     let run = |number| {
         let (server, seed) = (RedisServer::builder().own_clock().start(), seed.wrapping_add(number));
@@ -370,7 +370,7 @@ const PLANTED: &[(&str, Alteration)] = &[
 
 #[test]
 fn every_planted_difference_is_found() {
-    needs!(Need::CCompiler);
+    needs!(Need::StoppedClock);
     let (seed, server) = (seed(), RedisServer::builder().own_clock().start());
     for &(difference, altered) in PLANTED {
         // Some differences show only in a rare state, which one walk may miss.
