@@ -4,10 +4,14 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_cert::Certificate;
+use x509_cert::der::{Decode, Encode};
 
 /// What the client checks in the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,11 +49,15 @@ impl ServerCertVerifier for LenientVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else {
+            return Ok(ServerCertVerified::assertion());
+        };
         // A self-signed certificate may be its own authority, which rustls would refuse in a chain.
         let mut itself = RootCertStore::empty();
         itself.add_parsable_certificates([certificate.clone()]);
-        let is_trusted = |roots: &RootCertStore| itself.roots.iter().any(|own| roots.roots.contains(own));
-        if let Some(roots) = self.roots.as_ref().filter(|roots| !is_trusted(roots)) {
+        if itself.roots.iter().any(|own| roots.roots.contains(own)) {
+            check_dates(certificate, now)?;
+        } else {
             let parsed = ParsedCertificate::try_from(certificate)?;
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
         }
@@ -63,6 +71,7 @@ impl ServerCertVerifier for LenientVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls12_signature(message, certificate, signature, &self.algorithms)
+            .or_else(|error| self.verify_by_key(message, certificate, signature).ok_or(error))
     }
 
     fn verify_tls13_signature(
@@ -71,8 +80,8 @@ impl ServerCertVerifier for LenientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = public_key(certificate).ok_or(CertificateError::BadEncoding)?;
-        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+            .or_else(|error| self.verify_by_key(message, certificate, signature).ok_or(error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -80,16 +89,28 @@ impl ServerCertVerifier for LenientVerifier {
     }
 }
 
-/// PostgreSQL's manual makes certificates of X.509 version 1, which rustls reads only as trust anchors.
-fn public_key(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    let mut itself = RootCertStore::empty();
-    itself.add(certificate.clone()).ok()?;
-    // An anchor has the key without the header of its DER sequence.
-    let key = itself.roots.pop()?.subject_public_key_info;
-    let header = match u16::try_from(key.len()).ok()?.to_be_bytes() {
-        [0, length @ ..0x80] => vec![0x30, length],
-        [0, length] => vec![0x30, 0x81, length],
-        [high, low] => vec![0x30, 0x82, high, low],
-    };
-    Some([&header[..], &key].concat().into())
+impl LenientVerifier {
+    /// PostgreSQL's manual makes certificates of X.509 version 1, which rustls reads only as trust anchors.
+    fn verify_by_key(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Option<HandshakeSignatureValid> {
+        let contents = Certificate::from_der(certificate).ok()?.tbs_certificate;
+        let key = contents.subject_public_key_info.to_der().ok()?;
+        verify_tls13_signature_with_raw_key(message, &key.into(), signature, &self.algorithms).ok()
+    }
+}
+
+fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let validity = parsed.tbs_certificate.validity;
+    if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
+        Err(CertificateError::NotValidYet)
+    } else if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
+        Err(CertificateError::Expired)
+    } else {
+        Ok(())
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use lockkeeper::{Credentials, Error, Keeper, Refusal};
-use lockkeeper_testkit::{Authority, Need, PostgresServer, assert_invalid, needs, with_parameters};
+use lockkeeper_testkit::{Authority, Identity, Need, PostgresServer, assert_invalid, needs, with_parameters};
 use std::process::Command;
 
 use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
@@ -11,6 +11,7 @@ use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
 super::on_postgres!(
     each_sslmode_checks_what_libpq_checks,
     a_certificate_from_the_manuals_commands_is_accepted,
+    a_certificate_that_is_its_own_authority_still_expires,
     a_server_without_tls_is_refused_only_on_request,
     a_changed_password_is_fetched_for_the_next_connection,
     the_unix_socket_leads_to_the_same_locks,
@@ -75,7 +76,7 @@ async fn each_sslmode_checks_what_libpq_checks() {
 /// Before version 3.2, OpenSSL signs certificates of X.509 version 1 by default.
 async fn a_certificate_from_the_manuals_commands_is_accepted() {
     needs!(Need::OpenSsl);
-    for key in ["rsa:2048", "ed25519"] {
+    for (key, version) in [("rsa:2048", "TLSv1.2"), ("rsa:2048", "TLSv1.3"), ("ed25519", "TLSv1.3")] {
         let authority = Authority::new();
         let identity = authority.issue(&["localhost"]);
         let script = format!(
@@ -93,10 +94,26 @@ async fn a_certificate_from_the_manuals_commands_is_accepted() {
                 .status
                 .success()
         );
-        let server = PostgresServer::builder().tls(&identity, &authority).start().await;
-        let keeper = quiet(&with_parameters(&server.url(), "sslmode=require")).await;
-        assert!(!is_busy(&keeper, "a").await);
+        let builder = PostgresServer::builder().setting("ssl_max_protocol_version", version);
+        let server = builder.tls(&identity, &authority).start().await;
+        for parameters in ["sslmode=require", &trusting(&identity)] {
+            assert!(!is_busy(&quiet(&with_parameters(&server.url(), parameters)).await, "a").await);
+        }
     }
+}
+
+fn trusting(identity: &Identity) -> String {
+    format!("sslmode=verify-ca&sslrootcert={}", identity.certificate().display())
+}
+
+async fn a_certificate_that_is_its_own_authority_still_expires() {
+    let authority = Authority::new();
+    let identity = authority.issue_expired(&["localhost"]);
+    let server = PostgresServer::builder().tls(&identity, &authority).start().await;
+    assert_tls_fault(
+        try_connect(&with_parameters(&server.url(), &trusting(&identity))).await,
+        "out of date",
+    );
 }
 
 async fn a_server_without_tls_is_refused_only_on_request() {
