@@ -76,11 +76,12 @@ async fn wrong_tokens_do_not_fill_the_log() {
         printed.contains("The token is wrong") || printed.contains("Too many attempts"),
         "{printed}"
     );
-    // The next log line has the number of attempts that were not logged.
+    // Each line counts the attempts that were not logged before it. Some may overtake the first line.
     assert_eq!(send(&console, &page, &good, |_| {}).status, 200);
     let records = records(&console);
     assert_eq!((records.len(), &records[1]["outcome"]), (2, &"freed".into()));
-    assert_eq!(records[1]["wrong_tokens"], TRIES - 1);
+    let counts = records.iter().filter_map(|record| record["wrong_tokens"].as_u64());
+    assert_eq!(counts.sum::<u64>(), TRIES - 1);
 }
 
 /// Without truncation, any client that can write a key could make each page load megabytes per second.
