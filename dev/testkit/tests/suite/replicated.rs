@@ -65,6 +65,8 @@ async fn a_cut_link_lets_nothing_through_until_it_is_mended() {
     let mut connection = group.nodes()[0].connection().await;
     let mut both = redis::pipe();
     both.cmd("SET").arg("during").arg(1).ignore();
+    // The connected replica may take longer than the short wait for both.
+    both.cmd("WAIT").arg(1).arg(20_000).ignore();
     both.cmd("WAIT").arg(2).arg(200);
     let (confirmed,): (u64,) = both.query_async(&mut connection).await.unwrap();
     assert_eq!(confirmed, 1);

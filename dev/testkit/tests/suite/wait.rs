@@ -68,16 +68,13 @@ async fn real_limits_hold_and_sleeps_end_in_order() {
             .is_err()
     );
     assert!(start.elapsed() >= Duration::from_millis(20));
-    let (long, short) = (
-        real_time::sleep(Duration::from_millis(60)),
-        real_time::sleep(Duration::from_millis(5)),
-    );
-    let (mut long, mut short) = (std::pin::pin!(long), std::pin::pin!(short));
+    let sleep = |milliseconds| real_time::sleep(Duration::from_millis(milliseconds));
+    let shorter = async { tokio::join!(sleep(60), sleep(5)) };
     tokio::select! {
-        () = &mut long => panic!("the longer sleep ended first"),
-        () = &mut short => {}
+        biased;
+        () = sleep(10_000) => panic!("the longest sleep ended first"),
+        _ = shorter => {}
     }
-    long.await;
 }
 
 #[test]

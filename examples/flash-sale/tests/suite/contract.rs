@@ -33,7 +33,7 @@ async fn responses_report_sales_and_remaining_stock() {
 
 #[tokio::test]
 async fn a_coupon_is_taken_under_the_lock_of_its_number() {
-    let service = start(|arguments| arguments.wait = Duration::from_millis(20)).await;
+    let service = start(|arguments| arguments.wait = Duration::from_millis(500)).await;
     let at = service.address();
     let taken = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json();
     assert_eq!((&taken["coupon_id"], &taken["left"]), (&json!(7), &json!(99)));

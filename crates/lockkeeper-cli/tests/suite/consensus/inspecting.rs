@@ -38,7 +38,12 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
 
     let request = unlock_request(&console, "job").await;
     assert_eq!(send(&console, &console.open(), &request, |_| {}).json()["freed"], true);
-    assert_eq!(next(&mut watch).await.0, "removed");
+    let mut change = next(&mut watch).await.0;
+    // A poll may read the holder just before the unlock, and check its connection after it has ended.
+    if change == "changed" {
+        change = next(&mut watch).await.0;
+    }
+    assert_eq!(change, "removed");
     assert_eq!(exit_code(holder).await, Some(79));
 }
 

@@ -69,6 +69,8 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
     assert_eq!(found.keys().collect::<Vec<_>>(), names);
     for (name, guard) in names.iter().zip(&guards) {
         for place in at(name).await {
+            let is_stored = async || exists(servers[place], name).await;
+            wait_until("it is stored everywhere", TIMEOUT, is_stored).await;
             assert_is_reported(&found[*name], guard, &owner(servers[place], name).await);
         }
     }
@@ -78,7 +80,11 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
         wait_for_change(&mut watch, "added", name).await;
     }
     let fourth = lock(&keeper, "order:4").await;
-    let seen = wait_for_change(&mut watch, "added", "order:4").await;
+    let mut seen = wait_for_change(&mut watch, "added", "order:4").await;
+    // On a quorum, a poll may come before the token is written back to a majority.
+    while url.starts_with("quorum") && seen["token"] != fourth.token().get() {
+        seen = wait_for_change(&mut watch, "changed", "order:4").await;
+    }
     assert_eq!(seen["token"], fourth.token().get());
     fourth.unlock().await.expect("held");
     wait_for_change(&mut watch, "removed", "order:4").await;
@@ -94,7 +100,9 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
             "{response:?}"
         );
         for place in at(name).await {
-            assert!(!exists(servers[place], name).await, "{name} is freed everywhere");
+            // A quorum does not wait for its slowest node.
+            let is_freed = async || !exists(servers[place], name).await;
+            wait_until("it is freed everywhere", TIMEOUT, is_freed).await;
         }
         wait_for_change(&mut watch, "removed", name).await;
         let late = guard.unlock().await;

@@ -97,6 +97,11 @@ pub(super) async fn stop_workers(workers: &mut [(String, Process)]) {
     }
 }
 
+fn thaw(worker: &mut Process) {
+    assert!(worker.is_running(), "a frozen worker has ended: {:?}", worker.kill());
+    worker.thaw();
+}
+
 /// The worker's main function. The seed is also its name. Runs until standard input closes.
 pub(crate) async fn work(arguments: &[&str]) {
     let [url, mix, folder, fenced, blind, seed] = arguments else {
@@ -137,13 +142,13 @@ async fn run(mix: &str) {
                 run.killed.push((name, boot_time_ns()));
             }
             Fault::FreezeWorkers => {
-                let (long, short) = (&workers[1].1, &workers[2].1);
-                long.freeze();
-                short.freeze();
+                let (long, short) = (1, 2);
+                workers[long].1.freeze();
+                workers[short].1.freeze();
                 sleep(LEASE / 4).await;
-                short.thaw();
+                thaw(&mut workers[short].1);
                 sleep(LEASE * 2).await;
-                long.thaw();
+                thaw(&mut workers[long].1);
             }
             Fault::CrashServer => {
                 server.kill();

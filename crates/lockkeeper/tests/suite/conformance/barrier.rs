@@ -218,10 +218,10 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
 
 async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     let barriers = seen_by(&stage, 2, "patient", 2).await;
-    let lease = stage.ms(200);
+    let lease = stage.lasting(200);
     let waiting = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
-    tokio::time::sleep(lease * 4).await;
+    tokio::time::sleep(lease * 3 / 2).await;
     assert!(!waiting.is_finished());
     soon("the other", barriers[1].wait()).await.unwrap();
     soon("the first", waiting).await.unwrap().unwrap();

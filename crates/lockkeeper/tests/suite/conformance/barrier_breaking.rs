@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::barrier::{becomes, coming, counts, is_broken, seen_by};
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{soon, spawn};
+use crate::fixture::{soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -138,7 +138,9 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
-    assert!(barriers[0].clone().limit(stage.ms(50)).wait().await.is_err());
+    // Only a zero limit is sure to arrive before it leaves.
+    assert!(barriers[0].clone().limit(Duration::ZERO).wait().await.is_err());
+    until("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
         is_broken(&soon("a refusal", barriers[1].wait()).await, "broken");
     }

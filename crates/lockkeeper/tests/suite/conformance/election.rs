@@ -176,7 +176,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
 
 async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(stage.ms(300));
+    let lease = Lease::renewed(stage.lasting(300));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
     assert_eq!(second.force_unlock("deposed").await, Ok(true));
     assert_eq!(second.force_unlock("deposed").await, Ok(false));

@@ -195,7 +195,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
         stage.keeper_with_grace(grace).await,
         stage.keeper_with_grace(grace).await,
     );
-    let lease = Lease::renewed(stage.ms(600));
+    let lease = Lease::renewed(stage.lasting(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
     let head = locking(&second, "long");
     let begun = queued(&first, "long", 1).await;
@@ -260,8 +260,10 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
             guard.lost().await;
         }));
         until("a queue entry or the lock", async || {
+            // Read first, so that a waiter who is served meanwhile does not count twice.
+            let had_turns = served.lock().unwrap().len();
             let found = keepers[0].inspect("lapse").await.unwrap();
-            let known = found.waiting.len() + served.lock().unwrap().len();
+            let known = found.waiting.len() + had_turns;
             if known > number { Ok(()) } else { Err(found) }
         })
         .await;

@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, O
 use tokio::time::Instant;
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::{SOON, soon, spawn, until};
+use crate::fixture::{SOON, ms, soon, spawn, until};
 
 on_every_stage!(
     #![needs(OtherObjects)]
@@ -57,10 +57,12 @@ async fn begin(job_lock: &JobLock) -> Instant {
 
 async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
+    // All requests up to the last refusal must fit into this time.
+    let least = stage.ms(500).max(LEAST);
     let before = Instant::now();
-    let job = job_lock(&stage, &first, "job").at_least(LEAST);
+    let job = job_lock(&stage, &first, "job").at_least(least);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
-    is_none("a second run", &job_lock(&stage, &second, "job").at_least(LEAST)).await;
+    is_none("a second run", &job_lock(&stage, &second, "job").at_least(least)).await;
     let found = second.inspect("job").await.unwrap();
     assert_eq!((found.holders.len(), found.cooldown), (1, None));
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
@@ -70,7 +72,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
         (Some(ObjectKind::Mutex), stage.stored_layout())
     );
     assert!(found.holders.is_empty() && !found.is_held());
-    assert!(found.cooldown.is_some_and(|left| left <= LEAST), "{found:?}");
+    assert!(found.cooldown.is_some_and(|left| left <= least), "{found:?}");
     // The cooldown blocks the same process, other processes and ordinary locks.
     is_none("a run in the cooldown", &job).await;
     is_none("another's run in the cooldown", &job_lock(&stage, &second, "job")).await;
@@ -79,7 +81,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
         assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
     }
     let next = begin(&job_lock(&stage, &second, "job")).await;
-    assert!(next - before >= LEAST, "{:?}", next - before);
+    assert!(next - before >= least, "{:?}", next - before);
 }
 
 async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
@@ -153,7 +155,10 @@ async fn a_waiter_that_saw_the_run_starts_after_its_cooldown(stage: Stage) {
 async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
-    let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
+    // The margin is how late the cancellation may come.
+    let (most, margin) = (ms(1_200), ms(500));
+    let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST);
+    let job = job.at_most(most).margin(margin);
     // The acquire and the release are not timed, because they may have to connect.
     let (alive, cancelled) = tokio::sync::oneshot::channel::<()>();
     let (begins, begun) = tokio::sync::oneshot::channel();
@@ -167,7 +172,7 @@ async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
         begun.await.unwrap().elapsed()
     });
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
-    assert!(worked < LEAST, "cancelled before the key could end");
+    assert!(worked < most, "cancelled before the key could end");
     let next = begin(&job_lock(&stage, &second, "hung")).await;
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);
 }

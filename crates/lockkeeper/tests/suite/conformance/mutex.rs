@@ -144,10 +144,11 @@ async fn a_renewed_lease_outlives_its_length(stage: Stage) {
 
 async fn extending_keeps_a_fixed_lease(stage: Stage) {
     let (first, second) = stage.two("extended").await;
-    let guard = first.lease(Lease::fixed(stage.ms(400))).lock().await.unwrap();
+    let lease = stage.lasting(400);
+    let guard = first.lease(Lease::fixed(lease)).lock().await.unwrap();
     for _ in 0..4 {
-        tokio::time::sleep(stage.ms(150)).await;
-        guard.extend(stage.ms(400)).await.unwrap();
+        tokio::time::sleep(lease / 3).await;
+        guard.extend(lease).await.unwrap();
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
     }
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");

@@ -49,10 +49,11 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
 /// A downgraded hold is renewed as a read hold. From redisson/redisson#4217.
 async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
-    let writer = first.lease(Lease::renewed(stage.ms(400))).write().await.unwrap();
+    let lease = stage.lasting(400);
+    let writer = first.lease(Lease::renewed(lease)).write().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
     let started = Instant::now();
-    while started.elapsed() < stage.ms(1400) {
+    while started.elapsed() < lease * 3 / 2 {
         assert!(is_busy(&second.try_write().await));
         assert_ne!(reader.remaining(), Duration::ZERO);
         tokio::time::sleep(ms(50)).await;
@@ -64,13 +65,14 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
 /// A sole reader need not wait for itself. From redisson/redisson#4796.
 async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
-    let reader = first.lease(Lease::renewed(stage.ms(400))).read().await.unwrap();
+    let lease = stage.lasting(400);
+    let reader = first.lease(Lease::renewed(lease)).read().await.unwrap();
     let view = reader.handle();
     let writer = reader.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
     assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");
     let started = Instant::now();
-    while started.elapsed() < stage.ms(1000) {
+    while started.elapsed() < lease * 3 / 2 {
         assert!(is_busy(&second.try_read().await));
         assert_ne!(writer.remaining(), Duration::ZERO);
         tokio::time::sleep(ms(50)).await;
@@ -84,7 +86,7 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
 /// From redisson/redisson#4796.
 async fn two_readers_cannot_both_become_writers(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
-    let lease = Lease::renewed(stage.ms(400));
+    let lease = Lease::renewed(stage.lasting(400));
     let one = first.lease(lease).read().await.unwrap();
     let another = second.clone().lease(lease).read().await.unwrap();
     let (one, another) = soon("both to be refused", async {
@@ -99,7 +101,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
         assert!(error.is_contention());
     }
     // Both still read, and are renewed.
-    tokio::time::sleep(stage.ms(700)).await;
+    tokio::time::sleep(lease.duration() * 3 / 2).await;
     assert!(is_busy(&second.try_write().await));
     assert_eq!(another.unlock().await, Ok(Unlocked::Freed));
     let writer = one.try_upgrade().await.unwrap();

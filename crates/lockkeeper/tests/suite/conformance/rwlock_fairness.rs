@@ -213,6 +213,11 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     });
     // Let the reader wait long enough to get priority.
     tokio::time::sleep(ms(1_300)).await;
+    if !stage.has_sessions() {
+        // The second request shows that the first was answered.
+        let before = third.round_trips();
+        until("a retry with priority", async || third.round_trips() >= before + 2).await;
+    }
     writer.unlock().await.unwrap();
     soon("the reader", reader).await.unwrap();
     soon("the next writer", next).await.unwrap();

@@ -239,17 +239,13 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
 async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "renewed", 3).await;
-    let renewed = semaphore.clone().lease(Lease::renewed(stage.ms(300)));
+    let lease = stage.lasting(300);
+    let renewed = semaphore.clone().lease(Lease::renewed(lease));
     let renewed = renewed.acquire_many(2).await.unwrap();
-    let extended = semaphore
-        .clone()
-        .lease(Lease::fixed(stage.ms(300)))
-        .acquire()
-        .await
-        .unwrap();
+    let extended = semaphore.clone().lease(Lease::fixed(lease)).acquire().await.unwrap();
     extended.extend(Duration::from_secs(60)).await.unwrap();
     assert!(extended.remaining() > Duration::from_secs(50));
-    tokio::time::sleep(stage.ms(900)).await;
+    tokio::time::sleep(lease * 3 / 2).await;
     assert!(!matches!(renewed.state(), HoldState::Lost(_)));
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));

@@ -153,7 +153,7 @@ async fn draining_takes_what_is_available(stage: Stage) {
 async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "removed", 3).await;
-    let lease = Lease::renewed(stage.ms(600));
+    let lease = Lease::renewed(stage.lasting(600));
     let renewed = semaphore.clone().lease(lease).acquire().await.unwrap();
     let held = semaphore.acquire().await.unwrap();
     assert_eq!(semaphore.remove().await, Ok(true));

@@ -21,6 +21,8 @@ async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, re
     let guards: Vec<_> = stream::iter(0..count).map(lock).buffer_unordered(64).collect().await;
     // Work for each hold is slow on a slow machine, but not slower than acquiring it.
     let allowance = began.elapsed().max(limit);
+    // Without a relay all releases must fit into the limit.
+    let limit = if relay.is_some() { limit } else { limit + allowance };
 
     relay.iter().for_each(Relay::hold);
     let began = Instant::now();

@@ -69,7 +69,7 @@ async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     use lockkeeper::Lease;
     let (first, second) = stage.two("separate").await;
     let guard = first.lease(Lease::fixed(stage.ms(700))).lock().await.unwrap();
-    let lease = Lease::fixed(stage.ms(200));
+    let lease = Lease::fixed(stage.ms(600));
     let got = soon(
         "a wait longer than its lease",
         second.lease(lease).wait(Duration::from_secs(5)).lock(),
@@ -77,7 +77,7 @@ async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     .await;
     let got = got.expect("the wait is not capped by the lease");
     assert!(
-        got.remaining() > stage.ms(100),
+        got.remaining() > stage.ms(200),
         "the whole lease: {:?}",
         got.remaining()
     );

@@ -3,6 +3,7 @@
 use std::sync::mpsc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
+use std::time::Instant;
 
 use lockkeeper_testkit::wait_until;
 
@@ -41,10 +42,10 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
         stage.release(&target, &owner).await.unwrap();
     }
     ours_become(&stage, 2).await;
-    let before = stage.engine.round_trips();
+    let (before, began) = (stage.engine.round_trips(), Instant::now());
     stage.granted(&asking(&target, &owner)).await;
     stage.release(&target, &owner).await.unwrap();
-    assert_eq!(stage.engine.round_trips() - before, 2);
+    stage.assert_requests(before, began, 2);
     stage.engine.perform(Lane::Background, step("b"), LIMIT).await.unwrap();
     ours_become(&stage, 2).await;
 }

@@ -107,6 +107,14 @@ impl Stage {
         self.server.query(&command).await
     }
 
+    /// Checks the requests since `began`, when their count was `before`. A slow reply is hedged, which adds some.
+    #[track_caller]
+    fn assert_requests(&self, before: u64, began: std::time::Instant, wanted: u64) {
+        let made = self.engine.round_trips() - before;
+        let was_slow = began.elapsed() >= crate::engine::NO_REPLY_AFTER;
+        assert!(made == wanted || (was_slow && made > wanted), "{made}, not {wanted}");
+    }
+
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {
         self.acquire_on(Lane::Foreground, acquire.clone()).await
     }

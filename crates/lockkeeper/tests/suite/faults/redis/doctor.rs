@@ -182,8 +182,13 @@ async fn stand_ins_for_rented_redis_work() {
 async fn a_distant_server_is_slow() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
+    // If the release were slow too, the waiter would take about as long as one without a signal.
+    let acquire = lockkeeper::redis::scripts()
+        .into_iter()
+        .find(|script| script.name == "election/acquire")
+        .unwrap();
     let _delay = proxy
-        .on(Matcher::scripts().containing("election"))
+        .on(Matcher::scripts().containing(&acquire.hash))
         .delay_replies(Duration::from_millis(550));
     assert_trial(&diagnose(&proxy.url()).await, "election", Verdict::Slow, "acquired in");
 }

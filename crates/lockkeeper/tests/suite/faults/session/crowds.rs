@@ -10,7 +10,7 @@ use lockkeeper_testkit::{Ensemble, Need, Store, needs, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::PATIENCE;
+use super::{PATIENCE, write_again};
 use crate::fixture::{SessionStore, Site};
 
 super::on_every_store!(
@@ -70,7 +70,7 @@ impl Inside {
 }
 
 /// Queues fair waiters, calls `disturb`, and checks that they are served one at a time and in their order.
-async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, disturb: impl Fn()) {
+async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, disturb: impl AsyncFn()) {
     let guard = other.fair_mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for _ in 0..count {
@@ -83,7 +83,7 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
     }
     has_waiters(other, count).await;
     let queue = other.inspect("hot").await.unwrap().waiting;
-    disturb();
+    disturb().await;
     assert!(waiters.try_join_next().is_none());
     guard.unlock().await.unwrap();
     let mut served = timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
@@ -94,13 +94,19 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
 
 async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
-    serve_fair_waiters(&keeper, &other, CALLERS, || {}).await;
+    serve_fair_waiters(&keeper, &other, CALLERS, async || {}).await;
     assert_cheap(&site);
 }
 
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
-    serve_fair_waiters(&keeper, &other, 40, || site.relay.cut()).await;
+    let cut = async || {
+        // A waiter whose first reply is lost starts again at the end of the queue.
+        write_again(&keeper).await;
+        keeper.inspect("hot").await.unwrap();
+        site.relay.cut();
+    };
+    serve_fair_waiters(&keeper, &other, 40, cut).await;
 }
 
 /// The first writer downgrades, so that a new entry takes a position ahead of all waiters.

@@ -30,6 +30,11 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
     waiter
 }
 
+/// Sends writes behind the keeper's earlier ones. Others can see an entry before its keeper has the reply.
+async fn write_again(keeper: &Keeper) {
+    keeper.mutex("later").lock().await.unwrap().unlock().await.unwrap();
+}
+
 /// Runs each named case on etcd, ZooKeeper and PostgreSQL. A case takes a `SessionStore`, and its name may follow
 /// attributes such as `#[ignore]`.
 ///

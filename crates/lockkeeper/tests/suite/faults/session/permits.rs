@@ -5,7 +5,7 @@ use futures_util::future::{BoxFuture, join_all};
 use lockkeeper::{Error, Keeper, LossReason, Semaphore, SemaphorePermit, Unlocked};
 use lockkeeper_testkit::{Store, wait_until};
 
-use super::PATIENCE;
+use super::{PATIENCE, write_again};
 use crate::fixture::{SOON, SessionStore, Site, soon};
 
 super::on_every_store!(
@@ -25,12 +25,13 @@ async fn has_waiters(keeper: &Keeper, count: usize) {
     wait_until("the waiters", PATIENCE, async || waiters().await == count).await;
 }
 
-/// Enqueues callers in order, behind `ahead` waiters of other keepers.
-async fn queued<'a>(semaphore: &'a Semaphore, count: usize, observer: &Keeper, ahead: usize) -> Vec<Acquiring<'a>> {
+/// Enqueues callers of `keeper` in order, behind `ahead` waiters of other keepers.
+async fn queued<'a>(semaphore: &'a Semaphore, count: usize, keeper: &Keeper, ahead: usize) -> Vec<Acquiring<'a>> {
     let mut queue: Vec<_> = (0..count).map(|_| semaphore.acquire().boxed()).collect();
     // The first caller is in the wait queue once it has been polled after its refusal. Until then others are not.
     let is_queued = async {
-        has_waiters(observer, ahead + 1).await;
+        has_waiters(keeper, ahead + 1).await;
+        write_again(keeper).await;
         let polls = async || semaphore.available_permits().await.is_ok();
         wait_until("a later reply", PATIENCE, polls).await;
     };
@@ -48,7 +49,7 @@ async fn waiters_share_their_requests_and_keep_their_order(store: SessionStore) 
     let (keeper, other) = tokio::join!(site.keeper(), site.keeper());
     let all = other.semaphore(NAME).permits(100).acquire_many(100).await.unwrap();
     let semaphore = keeper.semaphore(NAME);
-    let mut queue = queued(&semaphore, 150, &other, 0).await;
+    let mut queue = queued(&semaphore, 150, &keeper, 0).await;
     let before = keeper.round_trips();
     all.unlock().await.unwrap();
     let permits = soon("the first hundred", join_all(queue.drain(..100))).await;
@@ -80,7 +81,7 @@ async fn followers_leave_permits_to_an_earlier_waiter(store: SessionStore) {
     let large = other.semaphore(NAME);
     let large = tokio::spawn(async move { large.acquire_many(20).await });
     has_waiters(&other, 1).await;
-    let mut queue = queued(&semaphore, 20, &other, 1).await;
+    let mut queue = queued(&semaphore, 20, &keeper, 1).await;
     let mut held = held.into_iter().map(|permit| permit.unwrap().unlock());
     let releases = async {
         for _ in 0..4 {

@@ -13,6 +13,10 @@ async fn all(url: &str) -> Vec<Diagnosis> {
 #[tokio::test]
 async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     let cluster = RedisCluster::start(3, true).await;
+    // No node may count as failed before the test kills a master.
+    for node in cluster.nodes() {
+        let _: () = node.query(&set("cluster-node-timeout", "60000")).await;
+    }
     // One node is enough to find the others, and it may be a replica.
     let replica = cluster.replica(0).address();
     for url in [cluster.url(), format!("redis+cluster://{replica}")] {
@@ -53,6 +57,9 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     })
     .await;
     cluster.master(0).kill();
+    for survivor in [cluster.master(1), cluster.master(2)] {
+        let _: () = survivor.query(&set("cluster-node-timeout", "1000")).await;
+    }
     let report = all(&cluster.url()).await;
     assert_eq!(
         severity(&report[0], "nodes-silent"),

@@ -242,7 +242,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     let cluster = RedisCluster::start(1, false).await;
     let keeper = keeper(&cluster).await;
     // The first renewal opens the renewal connection.
-    let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(1)));
+    let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(2)));
     let short = short.lock().await.unwrap();
     let mut last = short.remaining();
     wait_until("a renewal", SOON, async || {

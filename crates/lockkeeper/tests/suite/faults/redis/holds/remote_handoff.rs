@@ -241,6 +241,8 @@ async fn a_stale_handoff_message_is_ignored() {
     let mut waiting = locking(&bed.mutex(&second, NAME));
     queued(&bed, 1).await;
     let slow = bed.proxy().on(Matcher::subscribers()).hold_replies();
+    // A re-check right after the release would find the lock that is kept for the waiter.
+    let rechecks = bed.proxy().on(acquires(NAME)).hold_requests();
     guard.unlock().await.unwrap();
     // An operator frees the lock, and another client acquires it at once.
     let peer = "0a1b2c3d-0000-4000-8000-000000000000:7";
@@ -248,6 +250,7 @@ async fn a_stale_handoff_message_is_ignored() {
     taking.atomic().del(NAME).hset(NAME, peer, 1).pexpire(NAME, 60_000);
     let () = taking.query_async(&mut bed.server().connection().await).await.unwrap();
     bed.proxy().clear_log();
+    rechecks.release();
     wait_until("two attempts, of which one was answered", SOON, async || {
         traffic(bed.proxy(), NAME).acquires >= 2
     })

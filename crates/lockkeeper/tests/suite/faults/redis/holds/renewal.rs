@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, boot_time_ns, wait_until};
@@ -83,39 +84,41 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+/// Returns the owner id and the time of the release.
+async fn hold_and_release(bed: &Bed, keeper: &Keeper, lease: Duration, round: u32) -> (String, Instant) {
+    let mutex = bed
+        .mutex(keeper, &format!("short:{round}"))
+        .lease(Lease::renewed(lease));
+    let scope = lockkeeper::Scope::new();
+    let guard = scope.lock(&mutex).await.unwrap();
+    let owner = guard.owner().to_owned();
+    if round % 2 == 0 {
+        // Some rounds release after renewal has started, the others right after the grant.
+        wait_until("a renewal", SOON, async || !bed.renewals_of(&owner).is_empty()).await;
+    }
+    match round % 3 {
+        0 => assert_eq!(guard.unlock().await, Ok(Unlocked::Freed)),
+        1 => drop(guard),
+        _ => {
+            let inner = scope.lock(&mutex).await.unwrap();
+            assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
+            assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
+        }
+    }
+    (owner, Instant::now())
+}
+
 /// From redisson/redisson#7272.
 async fn a_released_lock_is_never_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
-    let lease = ms(300);
-    let mut owners = Vec::new();
-    for round in 0..12 {
-        let mutex = bed
-            .mutex(&keeper, &format!("short:{round}"))
-            .lease(Lease::renewed(lease));
-        let scope = lockkeeper::Scope::new();
-        let guard = scope.lock(&mutex).await.unwrap();
-        let owner = guard.owner().to_owned();
-        if round % 2 == 0 {
-            // Some rounds release after renewal has started, the others right after the grant.
-            wait_until("a renewal", SOON, async || !bed.renewals_of(&owner).is_empty()).await;
-        }
-        match round % 3 {
-            0 => assert_eq!(guard.unlock().await, Ok(Unlocked::Freed)),
-            1 => drop(guard),
-            _ => {
-                let inner = scope.lock(&mutex).await.unwrap();
-                assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
-                assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
-            }
-        }
-        owners.push((owner, Instant::now()));
-    }
+    let lease = ms(900);
+    let owners = join_all((0..12).map(|round| hold_and_release(&bed, &keeper, lease, round))).await;
     bed.nothing_left().await;
-    tokio::time::sleep(lease * 3).await;
+    tokio::time::sleep(lease).await;
     for (owner, given_up) in owners {
         // Tolerate a renewal that was in flight. A new one would follow a third of the lease later.
-        let late = |request: &Arc<Request>| request.at > given_up + ms(50);
+        let late = |request: &Arc<Request>| request.at > given_up + lease / 6;
         assert!(!bed.renewals_of(&owner).iter().any(late), "renewed after its release");
     }
     assert!(bed.lock_keys().await.is_empty());

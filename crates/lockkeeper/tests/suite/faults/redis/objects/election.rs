@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Layout, Lease, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::{Bed, SOON, soon, spawn};
@@ -130,18 +130,19 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     let lease = Duration::from_millis(1_500);
     let election = keeper.election("cut").lease(Lease::renewed(lease));
     let leadership = election.campaign().await.unwrap();
+    let former = leadership.handle();
     let campaigning = spawn(async move {
         let next = other.election("cut").campaign().await.unwrap();
-        (next, Instant::now())
+        (next, Instant::now(), former.state())
     });
     bed.somebody_listens("cut").await;
     bed.proxy().refuse_connections();
     bed.proxy().reset_all();
     let cut = Instant::now();
     soon("the loss", leadership.lost()).await;
-    let stopped = Instant::now();
-    let (next, led) = soon("the next leader", campaigning).await.unwrap();
-    assert!(stopped < led && next.token() > leadership.token());
+    let (next, led, former) = soon("the next leader", campaigning).await.unwrap();
+    assert!(matches!(former, HoldState::Lost(_)), "{former:?}");
+    assert!(next.token() > leadership.token());
     // The candidate's timer follows the key's TTL, so it leads within the lease plus a re-check.
     assert!(led - cut < lease + Duration::from_secs(2), "{:?}", led - cut);
     bed.proxy().accept_connections();

@@ -70,8 +70,9 @@ async fn a_peers_messages_show_how_its_latch_ended() {
         let mut connection = bed.server().connection().await;
         let _: () = ending.query_async(&mut connection).await.unwrap();
         assert_eq!(soon("the end", waiting).await.unwrap(), Ok(ended));
+        // The next round must not take this subscription for its own.
+        bed.nobody_listens().await;
     }
-    bed.nobody_listens().await;
 }
 
 /// A waiter sets its timer by the latch's TTL, as it does for a lock.

@@ -283,7 +283,7 @@ async fn nothing_is_renewed_after_the_last_release() {
 async fn a_flush_while_held_is_reported() {
     let bed = bed();
     let keeper = warm(bed.behind_proxy().await).await;
-    let lock = keeper.rwlock("flushed").lease(Lease::renewed(ms(600)));
+    let lock = keeper.rwlock("flushed").lease(Lease::renewed(ms(900)));
     let other = bed.direct().await.rwlock("flushed");
     for _ in 0..2 {
         let reader = lock.read().await.unwrap();
@@ -296,7 +296,7 @@ async fn a_flush_while_held_is_reported() {
         assert_eq!(writer.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
         let reader = lock.read().await.unwrap();
         let started = std::time::Instant::now();
-        while started.elapsed() < ms(1_500) {
+        while started.elapsed() < ms(1_300) {
             assert!(matches!(other.try_write().await, Err(Error::Busy { .. })));
             tokio::time::sleep(ms(50)).await;
         }

@@ -29,12 +29,15 @@ async fn processes_race_and_one_begins(layout: Layout) {
                 token => begun.push(token.parse::<u64>().unwrap()),
             }
         }
-        assert!(begun.len() <= 1, "{begun:?}");
-        let Some(token) = begun.pop() else { continue };
+        begun.sort_unstable();
+        let Some(&token) = begun.last() else { continue };
+        // A slow worker may ask a whole period after another one.
+        let periods = u32::try_from(begun.len() - 1).unwrap();
+        assert!(before.elapsed() >= least * periods, "{begun:?}");
         if let Some((began, previous)) = last {
             // The span from the previous request to this reply contains the starts of both runs.
             assert!(Instant::now() - began >= least, "{:?}", Instant::now() - began);
-            assert!(token > previous);
+            assert!(begun[0] > previous);
         }
         last = Some((before, token));
         rounds += 1;

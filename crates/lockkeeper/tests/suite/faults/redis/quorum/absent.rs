@@ -90,7 +90,8 @@ async fn bare_majority(bed: &Bed) -> (Keeper, Mutex, MutexGuard) {
         bed.occupy(node, "a", None).await;
     }
     let guard = mutex.lock().await.unwrap();
-    bed.everywhere("a", bed.servers.len()).await;
+    // Once later requests have arrived everywhere, the occupied nodes have refused this one.
+    bed.warm(&keeper).await;
     for node in others {
         bed.remove(node, "a").await;
     }

@@ -124,7 +124,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
         for step in 0..nodes / 2 {
             bed.occupy((first + step) % nodes, &name, Some(60_000)).await;
         }
-        let mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(ms(5_000))).wait(ms(500));
+        let mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(ms(5_000))).wait(ms(5_000));
         let guard = soon("a majority", mutex.lock()).await.unwrap();
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         bed.everywhere(&name, nodes / 2).await;
@@ -137,6 +137,10 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
     let occupied = bed.servers.len() / 2 + 2;
     for (node, ttl) in lives.into_iter().enumerate().take(occupied.min(bed.servers.len())) {
         bed.occupy(node, "a", Some(ttl)).await;
+    }
+    // The last nodes get twice the time that the majority took. Without their replies, the estimate is longer.
+    for proxy in &bed.proxies {
+        proxy.on(acquires("a")).delay_replies(ms(200));
     }
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expected = if bed.servers.len() == 3 { 40_000 } else { 20_000 };
@@ -246,7 +250,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
 
 async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
-    let lease = Lease::renewed(ms(900));
+    let lease = Lease::renewed(ms(1_500));
     let guard = bed.mutex(&first, "a").lease(lease).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     assert_eq!(second.force_unlock("a").await, Ok(true));

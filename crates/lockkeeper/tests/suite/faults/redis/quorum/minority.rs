@@ -74,11 +74,11 @@ async fn a_dead_minority_costs_nothing(bed: Bed) {
 async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let late = bed.proxies[0].on(acquires("a")).hold_requests();
-    let lease = Lease::renewed(ms(900));
+    let lease = Lease::renewed(ms(1_500));
     let guard = soon("a majority", bed.mutex(&keeper, "a").lease(lease).lock())
         .await
         .unwrap();
-    assert_eq!(bed.count("a").await, bed.servers.len() - 1);
+    bed.everywhere("a", bed.servers.len() - 1).await;
     late.release();
     bed.everywhere("a", bed.servers.len()).await;
     let found = keeper.inspect("a").await.unwrap();
@@ -180,13 +180,13 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed
         .mutex(&keeper, "a")
-        .lease(Lease::renewed(ms(900)))
+        .lease(Lease::renewed(ms(1_500)))
         .lock()
         .await
         .unwrap();
     bed.servers[..minority(&bed)].iter().for_each(RedisServer::kill);
     let last = bed.servers.len() - 1;
-    let renewed = bed.proxies[last].on(renewals("a")).nth(6).delay_replies(ms(1));
+    let renewed = bed.proxies[last].on(renewals("a")).nth(4).delay_replies(ms(1));
     renewed.fired().await;
     assert_ne!(guard.remaining(), ms(0));
     assert!(!matches!(guard.state(), HoldState::Lost(_)), "{:?}", guard.state());
@@ -203,7 +203,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed
         .mutex(&keeper, "a")
-        .lease(Lease::renewed(ms(900)))
+        .lease(Lease::renewed(ms(1_500)))
         .lock()
         .await
         .unwrap();
@@ -211,7 +211,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     for node in 0..bed.servers.len() {
         bed.remove(node, "a").await;
         bed.everywhere("a", bed.servers.len()).await;
-        assert!(bed.ttl_on(node, "a").await <= 900);
+        assert!(bed.ttl_on(node, "a").await <= 1_500);
     }
     let found = keeper.inspect("a").await.unwrap();
     assert_eq!(found.holders.len(), 1);
@@ -300,7 +300,8 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
     let away = bed.proxies[0].on(releases("a")).hold_requests();
     assert!(bed.mutex(&keeper, "a").try_lock().await.unwrap_err().is_contention());
     away.fired().await;
-    assert!(bed.count("a").await > occupied);
+    // The majority may have refused before this node got the request.
+    wait_until("the grant", SOON, async || bed.ttl_on(0, "a").await > 0).await;
     away.release();
     bed.everywhere("a", occupied).await;
 }

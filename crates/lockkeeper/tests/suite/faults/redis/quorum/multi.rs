@@ -6,7 +6,7 @@ use redis::cmd;
 
 use crate::conformance::multi::overlap;
 use crate::fixture::bed::reserve_tokens;
-use crate::fixture::scripts::{is_several, is_write_back};
+use crate::fixture::scripts::{acquires, is_several, is_write_back};
 use crate::fixture::{Bed, SOON, ms, soon};
 
 fn steps(name: &str) -> Matcher {
@@ -43,15 +43,10 @@ async fn have(bed: &Bed, names: &[&str], wanted: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_names_are_one_step_a_node() {
     let (bed, keeper) = bed_with_keeper().await;
-    // The first call loads the script.
-    keeper
-        .multi_mutex(["c", "d"])
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    // The first call loads the script on every node.
+    let first = keeper.multi_mutex(["c", "d"]).lock().await.unwrap();
+    have(&bed, &["c", "d"], 2).await;
+    first.unlock().await.unwrap();
     have(&bed, &["c", "d"], 0).await;
     bed.proxies.iter().for_each(lockkeeper_testkit::Proxy::clear_log);
     let guard = keeper.multi_mutex(["b", "a", "c"]).lock().await.unwrap();
@@ -130,6 +125,8 @@ async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
     let (bed, keeper) = bed_with_keeper().await;
     bed.occupy(0, "b", Some(60_000)).await;
     let () = bed.servers[1].query(&reserve_tokens("b", 1 << 52)).await;
+    // Both grants must come before the refusal, or the attempt could end as busy.
+    bed.proxies[0].on(acquires("b")).delay_replies(ms(500));
     let _lost = bed.proxies[2]
         .on(Matcher::scripts().when(is_write_back))
         .times(1_000)
@@ -141,7 +138,7 @@ async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_restores_the_names_that_a_node_lost() {
     let (bed, keeper) = bed_with_keeper().await;
-    let several = keeper.multi_mutex(["a", "b"]).lease(Lease::renewed(ms(900)));
+    let several = keeper.multi_mutex(["a", "b"]).lease(Lease::renewed(ms(1_500)));
     let guard = several.lock().await.unwrap();
     have(&bed, &["a", "b"], 2).await;
     for (node, lost) in [(0, "a"), (1, "b"), (2, "a")] {

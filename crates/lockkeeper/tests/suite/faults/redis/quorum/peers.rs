@@ -70,6 +70,7 @@ async fn each_keeps_the_other_out() {
         let keeper = bed.behind_proxy().await;
         let peer = Redlock::new(&bed).await;
         let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
+        bed.everywhere("a", nodes).await;
         assert!(!peer.try_lock("a", 10_000).await);
         guard.unlock().await.unwrap();
         bed.everywhere("a", 0).await;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Refusal};
+use futures_util::future::join_all;
+use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Mutex, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
 
 use crate::fixture::spawn;
@@ -40,14 +41,15 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     let loaded = evals(&server).await;
     let keeper = Keeper::connect(&url(&server)).await.unwrap();
     let other = Keeper::connect(&url(&server)).await.unwrap();
-    let lease = Lease::renewed(Duration::from_millis(600));
-    for mutex in [
+    let lease = Lease::renewed(Duration::from_secs(3));
+    let mutexes = [
         keeper.mutex("a"),
         keeper.mutex("b").layout(Layout::Plain),
         keeper.fenced_mutex("c"),
         keeper.fair_mutex("d"),
         keeper.spin_mutex("e"),
-    ] {
+    ];
+    join_all(mutexes.map(async |mutex: Mutex| {
         let guard = mutex.clone().lease(lease).lock().await.unwrap();
         let mut last = guard.remaining();
         lockkeeper_testkit::wait_until("a renewal", PATIENCE, async || {
@@ -60,7 +62,8 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         let stuck = mutex.lock().await.unwrap();
         assert!(keeper.force_unlock(stuck.name()).await.unwrap());
         assert!(stuck.unlock().await.unwrap_err().is_lost());
-    }
+    }))
+    .await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiting = spawn(async move { other.mutex("a").wait(PATIENCE).lock().await });
     lockkeeper_testkit::wait_until("a subscriber", PATIENCE, async || {
@@ -139,7 +142,7 @@ async fn scripts_are_loaded_into_replicas_too() {
     }
     // An unreachable replica is reported, and the other servers still get the scripts.
     cluster.replica(0).freeze();
-    let loaded = load_scripts(&format!("{}?connect-limit=300ms", cluster.url())).await;
+    let loaded = load_scripts(&format!("{}?connect-limit=1s", cluster.url())).await;
     let failed: Vec<_> = loaded.iter().filter(|(_, result)| result.is_err()).collect();
     assert_eq!(failed.len(), 1, "{loaded:?}");
     assert_eq!(failed[0].0, cluster.replica(0).address().to_string());

@@ -52,7 +52,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     let (server, tls) = start();
     let first = Keeper::connect(&good_url(&server, &tls)).await.unwrap();
     let second = Keeper::connect(&good_url(&server, &tls)).await.unwrap();
-    let lease = Lease::renewed(Duration::from_millis(900));
+    let lease = Lease::renewed(Duration::from_millis(1_800));
     let guard = first.mutex("a").lease(lease).lock().await.unwrap();
 
     let waiting = tokio::spawn(async move { second.mutex("a").wait(PATIENCE).lock().await });

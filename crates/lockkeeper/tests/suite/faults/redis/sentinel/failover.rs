@@ -99,6 +99,12 @@ async fn waiters_retry_on_the_new_master() {
         channels.is_some_and(|channels| channels.iter().any(|channel| channel.contains("hot")))
     })
     .await;
+    // Each keeper learns of the failover by itself, and the old master still accepts a release.
+    wait_until("the holder on the new master", SOON, async || {
+        let probe = holder.mutex("probe").try_lock().await;
+        probe.is_ok() && has(&group, promoted, "probe").await
+    })
+    .await;
     assert!(!waiter.is_finished(), "it is still held");
     guard.unlock().await.unwrap();
     let taken = soon("the freed lock", waiter).await.unwrap().unwrap();
@@ -127,9 +133,13 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     let returned = Instant::now();
     let mut checks = 0;
     let third = keeper(&group).await;
+    // Read before the role, because a replica also counts the grants that it copies.
+    let mut written = granted(&group, 0).await;
     // Sentinels demote the old master only after about ten seconds.
     while group.masters_by_role().await.contains(&0) && returned.elapsed() < SOON {
         checks += 1;
+        // Buffered requests ran after their use-by time, or their replies were ignored.
+        assert!(written <= before + 2, "{written} after {before}");
         for keeper in [&first, &second, &third] {
             assert!(matches!(keeper.mutex("mine").try_lock().await, Err(Error::Busy { .. })));
             let name = format!("new:{checks}");
@@ -137,11 +147,10 @@ async fn an_old_master_that_comes_back_grants_nothing() {
             assert!(has(&group, promoted, &name).await);
             new.unlock().await.unwrap();
         }
+        written = granted(&group, 0).await;
     }
     assert!(checks > 0, "it never took itself for a master");
     assert!(returned.elapsed() < SOON, "it stays a master for ever");
-    // Buffered requests ran after their use-by time, or their replies were ignored. The resync then erased the data.
-    assert!(granted(&group, 0).await <= before + 2, "{before}");
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
     taken.unlock().await.unwrap();

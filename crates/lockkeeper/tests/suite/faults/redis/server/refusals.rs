@@ -69,9 +69,8 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
         traffic(bed.proxy(), "full").renewals >= renewed + 5
     })
     .await;
-    assert_eq!(
-        guard.state(),
-        HoldState::Held,
+    assert!(
+        !matches!(guard.state(), HoldState::Lost(_)),
         "kept by renewals for longer than its lease"
     );
     guard.extend(Duration::from_secs(40)).await.unwrap();

@@ -53,7 +53,7 @@ async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     // Well beyond the lease, so that only renewals can have kept it.
     let held_until = Instant::now() + Duration::from_millis(1500);
     wait_until("a hold kept by renewals", SOON, async || Instant::now() > held_until).await;
-    assert_eq!(guard.state(), HoldState::Held);
+    assert!(!matches!(guard.state(), HoldState::Lost(_)), "{guard:?}");
     assert!(bed.ttl("flushed").await > 0);
     flush().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

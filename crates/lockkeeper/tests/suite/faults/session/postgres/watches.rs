@@ -23,7 +23,7 @@ super::on_postgres!(
 fn listeners(site: &Site) -> String {
     site.backends(
         "count(*)",
-        "query IN (SELECT 'LISTEN lockkeeper_' || id FROM lockkeeper.session)",
+        "state = 'idle' AND query IN (SELECT 'LISTEN lockkeeper_' || id FROM lockkeeper.session)",
     )
 }
 
