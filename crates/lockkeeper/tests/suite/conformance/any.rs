@@ -194,7 +194,8 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
         rivals.spawn(async move { while mutex.run(|_| sleep(ms(50))).await.is_ok() {} });
     }
     until("a queue", async || {
-        other.inspect("id:0").await.unwrap().waiting.len() > 1
+        let found = other.inspect("id:0").await.unwrap();
+        found.waiting.len() > 1 || (found.is_held() && !stage.queues_waiters())
     })
     .await;
     let guard = soon("a turn", keeper.any_mutex(&names).lock()).await.unwrap();
