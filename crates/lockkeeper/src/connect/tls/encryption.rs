@@ -78,6 +78,10 @@ impl TlsSettings {
     pub(crate) fn cause(&self, server: &str, error: &io::Error) -> Option<Cause> {
         let fault = classify(error.get_ref()?.downcast_ref()?);
         let remedy = match fault {
+            // rustls has no variant for this error.
+            _ if error.to_string().contains("UnsupportedCertVersion") => {
+                "issue the server's certificate again, as X.509 version 3"
+            }
             TlsFault::UnknownIssuer => "trust the server's certificate authority with tls-ca=FILE",
             TlsFault::WrongName => "use a host name from the server's certificate, or set tls-server-name=NAME",
             TlsFault::OutOfDate => "renew the server's certificate, or correct this machine's clock",

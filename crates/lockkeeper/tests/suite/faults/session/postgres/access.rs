@@ -1,10 +1,11 @@
 //! Logging in: TLS, passwords, the unix socket, and servers that refuse.
 
+use std::fs::read_to_string;
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use lockkeeper::{Credentials, Error, Keeper, Refusal};
 use lockkeeper_testkit::{Authority, Identity, Need, PostgresServer, assert_invalid, needs, with_parameters};
-use std::process::Command;
 
 use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
 
@@ -81,7 +82,7 @@ async fn a_certificate_from_the_manuals_commands_is_accepted() {
         let identity = authority.issue(&["localhost"]);
         let script = format!(
             r#"openssl req -new -nodes -newkey {key} -keyout "$0" -subj /CN=db -out "$1.csr"
-            openssl x509 -req -in "$1.csr" -signkey "$0" -out "$1""#
+            openssl x509 -req -in "$1.csr" -signkey "$0" -text -out "$1""#
         );
         let mut openssl = Command::new("sh");
         let files = [identity.key(), identity.certificate()];
@@ -99,6 +100,11 @@ async fn a_certificate_from_the_manuals_commands_is_accepted() {
         for parameters in ["sslmode=require", &trusting(&identity)] {
             assert!(!is_busy(&quiet(&with_parameters(&server.url(), parameters)).await, "a").await);
         }
+        // rustls follows no chain from such a certificate.
+        let chained = format!("sslmode=verify-ca&sslrootcert={}", authority.file().display());
+        let error = try_connect(&with_parameters(&server.url(), &chained)).await;
+        let (error, text) = (error.unwrap_err().to_string(), read_to_string(files[1]).unwrap());
+        assert_eq!(error.contains("version 3"), text.contains("Version: 1"), "{error}");
     }
 }
 
