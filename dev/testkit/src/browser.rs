@@ -15,6 +15,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use url::Url;
 
 use crate::skip::is_available;
@@ -48,6 +49,9 @@ const PORTS: usize = 10;
 /// Time limit for the driver's start and for each of its responses.
 const LIMIT: Duration = Duration::from_secs(60);
 
+/// A page that draws takes a whole core, so more browsers at once would starve their own tests.
+static BROWSERS_AT_ONCE: Semaphore = Semaphore::const_new(2);
+
 /// A browser with one window. Dropping it ends its processes.
 #[derive(Debug)]
 pub struct Browser {
@@ -56,6 +60,7 @@ pub struct Browser {
     runtime: Option<Runtime>,
     _driver: Process,
     _profile: TempDir,
+    _permit: SemaphorePermit<'static>,
 }
 
 /// Size and colour scheme of the window.
@@ -70,7 +75,7 @@ pub struct Window {
 }
 
 impl Browser {
-    /// Opens a window. Prints a notice and returns `None` if no browser is installed.
+    /// Opens a window, once fewer than two are open. Prints a notice and returns `None` if no browser is installed.
     ///
     /// # Panics
     ///
@@ -84,6 +89,7 @@ impl Browser {
             return None;
         }
         let (browser, driver) = programs?;
+        let permit = BROWSERS_AT_ONCE.acquire().await.expect("it is never closed");
         let profile = tempfile::tempdir().expect("a folder");
         let (driver, port) = start_driver(&driver).await;
         let mut arguments = OPTIONS.map(str::to_owned).to_vec();
@@ -115,6 +121,7 @@ impl Browser {
             runtime: Some(runtime),
             _driver: driver,
             _profile: profile,
+            _permit: permit,
         };
         opened.emulate(window).await;
         Some(opened)
