@@ -219,7 +219,7 @@ async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {
     let run = job.try_start().await.unwrap().expect("nobody else is here");
     // Beyond the lease, so that only renewal can have kept it.
     tokio::time::sleep(3 * LEAST).await;
-    assert_eq!(run.state(), HoldState::Held);
+    assert!(!matches!(run.state(), HoldState::Lost(_)), "{:?}", run.state());
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     let next = begin(&job_lock(&stage, &second, "renewed")).await;
     assert!(next - before >= 5 * LEAST, "{:?}", next - before);

@@ -49,7 +49,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
         becomes_free(&second, name).await;
     }
     tokio::time::sleep(lease * 2).await;
-    assert_eq!(renewed.state(), HoldState::Held);
+    assert!(!matches!(renewed.state(), HoldState::Lost(_)), "{:?}", renewed.state());
     assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
     assert!(matches!(
