@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 
 use super::broadcast::Broadcast;
@@ -70,7 +71,10 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
 async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>) -> Result<FirstRound, StepError> {
     let mut broadcast = Broadcast::new();
     for node in 0..state.nodes.len() {
-        broadcast.send(node, vote(call.clone(), node, step.clone(), Arc::clone(state)));
+        // Counted at once, because the other nodes can fail the round before this request is first polled.
+        let acquiring = state.acquiring(node);
+        let vote = vote(call.clone(), node, step.clone(), Arc::clone(state));
+        broadcast.send(node, vote.inspect(|_| drop(acquiring)));
     }
     let majority = call.quorum.majority;
     let mut tally = NodeTally::new(&call.quorum);
@@ -114,7 +118,6 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
 /// Acquires on one node, provided that its grant would count towards a majority.
 async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerState>) -> Result<Reply, StepError> {
     let quorum = &call.quorum;
-    let _acquiring = state.acquiring(node);
     // Nothing has been sent yet, so a revocation need not wait for an unreachable node.
     let run = tokio::select! {
         run = quorum.nodes[node].check_uptime(&call) => run?,
@@ -138,7 +141,7 @@ pub(super) async fn acquire_on_node(
     call: &QuorumCall,
     node: usize,
     mut step: Acquire,
-    state: &OwnerState,
+    state: &Arc<OwnerState>,
 ) -> Result<Acquired, StepError> {
     let _acquiring = state.acquiring(node);
     if state.is_revoked() {

@@ -64,18 +64,19 @@ impl OwnerState {
     }
 
     /// Counts an acquire request while the guard lives. The request may be sent after its step has returned.
-    pub(super) fn acquiring(&self, node: usize) -> CountedRequest<'_> {
-        self.count_request(&self.nodes[node].acquiring)
+    pub(super) fn acquiring(self: &Arc<Self>, node: usize) -> CountedRequest {
+        self.count_request(node, |node| &node.acquiring)
     }
 
     /// Counts a release request while the guard lives.
-    pub(super) fn releasing(&self, node: usize) -> CountedRequest<'_> {
-        self.count_request(&self.nodes[node].releasing)
+    pub(super) fn releasing(self: &Arc<Self>, node: usize) -> CountedRequest {
+        self.count_request(node, |node| &node.releasing)
     }
 
-    fn count_request<'a>(&'a self, counter: &'a AtomicU32) -> CountedRequest<'a> {
-        counter.fetch_add(1, Ordering::AcqRel);
-        CountedRequest { state: self, counter }
+    fn count_request(self: &Arc<Self>, node: usize, counter: fn(&NodeState) -> &AtomicU32) -> CountedRequest {
+        counter(&self.nodes[node]).fetch_add(1, Ordering::SeqCst);
+        let state = Arc::clone(self);
+        CountedRequest { state, node, counter }
     }
 
     pub(super) fn is_releasing(&self) -> bool {
@@ -87,13 +88,15 @@ impl OwnerState {
     }
 
     /// Stops all acquire requests of this owner id that have not been sent yet.
+    ///
+    /// A request that starts at the same time either sees this, or keeps its node from being clean.
     pub(super) fn revoke(&self) {
-        self.revoked.store(true, Ordering::Release);
+        self.revoked.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
 
     pub(super) fn is_revoked(&self) -> bool {
-        self.revoked.load(Ordering::Acquire)
+        self.revoked.load(Ordering::SeqCst)
     }
 
     /// Waits for a condition that depends on revocation or on the end of requests.
@@ -127,7 +130,7 @@ impl NodeState {
     /// Whether the node has no record of the owner, and no earlier request can still create one.
     pub(super) fn is_clean(&self) -> bool {
         // The order of the loads matters: a request that ends meanwhile shows in at least one of them.
-        if self.acquiring.load(Ordering::Acquire) > 0 {
+        if self.acquiring.load(Ordering::SeqCst) > 0 {
             return false;
         }
         let open_until = self.requests.open_until();
@@ -138,14 +141,15 @@ impl NodeState {
 }
 
 /// Counts a request to one node, from before it is sent until it ends.
-pub(super) struct CountedRequest<'a> {
-    state: &'a OwnerState,
-    counter: &'a AtomicU32,
+pub(super) struct CountedRequest {
+    state: Arc<OwnerState>,
+    node: usize,
+    counter: fn(&NodeState) -> &AtomicU32,
 }
 
-impl Drop for CountedRequest<'_> {
+impl Drop for CountedRequest {
     fn drop(&mut self) {
-        self.counter.fetch_sub(1, Ordering::AcqRel);
+        (self.counter)(&self.state.nodes[self.node]).fetch_sub(1, Ordering::AcqRel);
         self.state.changed.notify_waiters();
     }
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, MutexGuard, NodeOutcome, Refusal};
-use lockkeeper_testkit::wait_until;
+use lockkeeper_testkit::{RedisServer, wait_until};
 
+use crate::fixture::bed::traffic;
 use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon, spawn};
 
 const LEASE: Duration = Duration::from_millis(2_500);
@@ -55,6 +56,30 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     assert!(matches!(guard.state(), HoldState::Lost(_)), "two holders at once");
     assert!(next.token() > guard.token());
     println!("the node abstained {abstained} times");
+}
+
+/// The first two nodes abstain without a request, so the attempt has failed before the third is asked.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attempt_that_fails_at_once_leaves_no_record() {
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let keeper = Keeper::connect(&bed.forgetful_url()).await.unwrap();
+    let mutex = |name: &str| keeper.mutex(name).lease(Lease::fixed(ms(1_000)));
+    wait_until("a vote of the third node", SOON, async || {
+        mutex("first").try_lock().await.is_ok() && traffic(&bed.proxies[2], "first").acquires > 0
+    })
+    .await;
+    bed.servers[..2].iter().for_each(RedisServer::restart_empty);
+    let names = Vec::from_iter((10..30).map(|number| format!("name:{number}")));
+    for name in &names {
+        drop(mutex(name).wait(ms(40)).lock().await);
+    }
+    for name in &names {
+        wait_until("a release", SOON, async || {
+            let sent = traffic(&bed.proxies[2], name);
+            sent.acquires == 0 || sent.releases > 0
+        })
+        .await;
+    }
 }
 
 /// Shows why the uptime rule is needed.
@@ -177,7 +202,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_report_its_uptime_does_not_count() {
     let server = || {
-        lockkeeper_testkit::RedisServer::builder()
+        RedisServer::builder()
             .user("app", "on >hunter2 ~* &* +@all -info")
             .start()
     };
