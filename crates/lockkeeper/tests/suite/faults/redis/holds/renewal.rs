@@ -92,7 +92,7 @@ async fn hold_and_release(bed: &Bed, keeper: &Keeper, lease: Duration, round: u3
     let scope = lockkeeper::Scope::new();
     let guard = scope.lock(&mutex).await.unwrap();
     let owner = guard.owner().to_owned();
-    if round % 2 == 0 {
+    if round.is_multiple_of(2) {
         // Some rounds release after renewal has started, the others right after the grant.
         wait_until("a renewal", SOON, async || !bed.renewals_of(&owner).is_empty()).await;
     }
