@@ -4,12 +4,11 @@
 //! with every driver, so this module needs no cargo feature. See the [guide](crate::guide::postgres#fencing).
 //!
 //! ```no_run
-//! # async fn sell(keeper: lockkeeper::Keeper, pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn sell(keeper: lockkeeper::Keeper, mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let guard = keeper.mutex("stock:42").lock().await?;
-//! let mut transaction = pool.begin().await?;
-//! let fence = sqlx::query(lockkeeper::postgres::FENCE).bind("stock:42").bind(i64::from(guard.token()));
-//! fence.execute(&mut *transaction).await?;
-//! sqlx::query("UPDATE stock SET left_over = left_over - 1 WHERE id = 42").execute(&mut *transaction).await?;
+//! let transaction = client.transaction().await?;
+//! transaction.execute(lockkeeper::postgres::FENCE, &[&"stock:42", &i64::from(guard.token())]).await?;
+//! transaction.execute("UPDATE stock SET left_over = left_over - 1 WHERE id = 42", &[]).await?;
 //! transaction.commit().await?;
 //! # Ok(()) }
 //! ```

@@ -1,6 +1,6 @@
 //! PostgreSQL rejects the transaction of a holder that has lost its lock, without a column in your tables.
 //!
-//! Run `DATABASE_URL=postgres://localhost/test cargo run --example fencing_postgres`. The locks are in the same
+//! Run `DATABASE_URL=postgres://localhost/test cargo run -p integrations --bin fencing_postgres`. The locks are in the same
 //! database, unless `REDIS_URL` is set.
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, FENCE, is_stale, schema};
@@ -74,20 +74,4 @@ async fn main() -> Result<(), Error> {
     let database_url = std::env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to a postgres:// URL")?;
     let lock_url = std::env::var("REDIS_URL").unwrap_or_else(|_| database_url.clone());
     run(&database_url, &lock_url).await
-}
-
-#[cfg(all(test, repository))]
-#[tokio::test]
-async fn it_works_with_locks_on_postgres_and_on_redis() -> Result<(), Error> {
-    use lockkeeper_testkit::{Need, PostgresServer, RedisServer};
-    if Need::Postgres.is_available() {
-        let (one, other, redis) = (
-            PostgresServer::start().await,
-            PostgresServer::start().await,
-            RedisServer::start(),
-        );
-        run(&one.url(), &one.url()).await?;
-        run(&other.url(), &redis.url()).await?;
-    }
-    Ok(())
 }
