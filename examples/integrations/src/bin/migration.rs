@@ -1,6 +1,6 @@
 //! Three instances start together. One migrates the database, and the others wait for it before they serve.
 //!
-//! Run `cargo run --example migration`. Set `REDIS_URL` to use a server. The database is SQLite, in memory.
+//! Run `cargo run -p integrations --bin migration`. Set `REDIS_URL` to use a server. The database is SQLite, in memory.
 
 use std::time::Duration;
 
