@@ -8,6 +8,7 @@ pub(crate) mod name;
 pub(crate) mod owner;
 pub(crate) mod pattern;
 pub(crate) mod process;
+pub(crate) mod random;
 pub(crate) mod task;
 pub(crate) mod token;
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 
-use super::lock;
 use super::process::ProcessId;
+use super::{lock, random};
 
 /// An owner id, `uuid:number`. It identifies one acquisition on the server.
 ///
@@ -161,7 +161,7 @@ impl OwnerSource {
     pub(crate) fn next(&self) -> Owner {
         // Setting the highest of the 63 bits gives every number 19 digits. That distinguishes Lockkeeper's waiters from
         // Redisson's in a shared queue.
-        let number = u64::from_le_bytes(random_bytes()) >> 1 | 1 << 62;
+        let number = u64::from_le_bytes(random::bytes()) >> 1 | 1 << 62;
         let id = [&self.current().uuid, ":", itoa::Buffer::new().format(number)].concat();
         Owner(id.into())
     }
@@ -171,7 +171,7 @@ impl OwnerSource {
         let mut ids = String::with_capacity(PERMIT_DIGITS * permits as usize);
         let process = self.current().id;
         for _ in 0..permits {
-            let random = u64::from_le_bytes(random_bytes());
+            let random = u64::from_le_bytes(random::bytes());
             ids.push_str(&format!("{random:016x}{PERMIT_MARK}{process}"));
         }
         Owner(ids.into())
@@ -186,13 +186,13 @@ impl fmt::Debug for OwnerSource {
 
 impl ProcessId {
     pub(crate) fn random() -> Self {
-        Self(random_bytes())
+        Self(random::bytes())
     }
 }
 
 impl ProcessIdentity {
     fn new(id: ProcessId) -> Self {
-        let mut bytes: [u8; 16] = random_bytes();
+        let mut bytes: [u8; 16] = random::bytes();
         bytes[10..].copy_from_slice(&id.0);
         Self {
             fork: forkguard::new(),
@@ -210,13 +210,6 @@ fn uuid_version_4(mut bytes: [u8; 16]) -> String {
         text.insert(index, '-');
     }
     text
-}
-
-fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    // Without randomness two processes could share an owner id, so a panic is the only safe option.
-    getrandom::fill(&mut bytes).expect("the operating system must provide random bytes");
-    bytes
 }
 
 #[cfg(test)]

@@ -197,7 +197,8 @@ impl Eq for ObjectSpec {}
 
 impl Hash for ObjectSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        std::ptr::from_ref(self).hash(state);
+        // Not the address, which differs from run to run.
+        self.kind.hash(state);
     }
 }
 

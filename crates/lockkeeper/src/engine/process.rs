@@ -1,12 +1,12 @@
 //! Requests about the processes of a deployment, for engines that cannot store a description with each hold.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use super::StepError;
 use crate::base::process::{Process, ProcessId};
+use crate::base::random::HashMap;
 
 /// A request about processes. It affects no object.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ impl ProcessList {
     /// The reply to a read that found a record.
     pub(crate) fn of(id: ProcessId, process: Process, is_listable: bool) -> Self {
         Self {
-            records: HashMap::from([(id, ProcessRecord { process, is_listable })]),
+            records: HashMap::from_iter([(id, ProcessRecord { process, is_listable })]),
             is_complete: false,
         }
     }

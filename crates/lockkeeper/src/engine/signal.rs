@@ -1,6 +1,6 @@
 //! Signals: the subscriptions of this process, and the counters that wake its waiters.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use crate::base::lock;
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
 
 /// This process's view of one topic: a rising count of signals.
 ///
@@ -248,7 +249,7 @@ impl SignalTable {
         keeper: &Handle,
         task: impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (keeper, tasks) = (keeper.clone(), Mutex::new(HashMap::new()));
+        let (keeper, tasks) = (keeper.clone(), Mutex::new(HashMap::default()));
         Arc::new(Self::new(move |change| {
             let mut tasks = lock(&tasks);
             let unused = match change {

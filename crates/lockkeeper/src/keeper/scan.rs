@@ -1,6 +1,6 @@
 //! Listing the locks and synchronizers whose names match a pattern.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 
 use futures_util::future::{BoxFuture, join_all};
 
@@ -8,6 +8,7 @@ use super::Keeper;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
+use crate::base::random::HashSet;
 use crate::engine::{Cursor, Inspection};
 use crate::error::Error;
 
@@ -87,7 +88,7 @@ impl Keeper {
             cursor: Some(Cursor::default()),
             names: VecDeque::new(),
             found: VecDeque::new(),
-            seen: HashSet::new(),
+            seen: HashSet::default(),
         })
     }
 }

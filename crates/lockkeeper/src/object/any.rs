@@ -1,6 +1,5 @@
 //! Any free one of several mutexes.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use futures_util::future::BoxFuture;
 use super::hold_handle::HoldHandle;
 use super::mutex::MutexGuard;
 use super::options::{Options, lease_options};
+use crate::base::random::HashSet;
 use crate::engine::MUTEX;
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -72,7 +72,7 @@ impl Keeper {
 }
 
 fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Result<Arc<[Arc<WaitQueue>]>, Error> {
-    let (mut queues, mut seen) = (Vec::new(), HashSet::new());
+    let (mut queues, mut seen) = (Vec::new(), HashSet::default());
     for name in names {
         let name = keeper.core.name(name.as_ref())?;
         if !seen.insert(name.clone()) {

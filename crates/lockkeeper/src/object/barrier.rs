@@ -183,8 +183,10 @@ impl Barrier {
             BarrierEvent::Opened(seat) => seat,
             BarrierEvent::Acting(_) => {
                 let acted = tokio::select! {
-                    acted = action() => acted,
+                    biased;
+                    // The action must not go on in a round that has ended.
                     end = participant.end() => return end.map(|seat| Ok(self.round(seat))),
+                    acted = action() => acted,
                 };
                 if let Err(error) = acted {
                     return Ok(Err(error));

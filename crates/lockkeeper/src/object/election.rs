@@ -194,6 +194,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let until = core.clock_now().plus(core.settings.unreachable_after);
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
+            biased;
             answer = ask_until(core, Lane::Foreground, &target.name, until, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };

@@ -86,8 +86,10 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
         let renewal = || hold.renew_step(terms.milliseconds);
         let until = hold.deadline();
         let answer = tokio::select! {
-            answer = ask_until(core, Lane::Foreground, &hold.target().name, until, renewal) => answer,
+            biased;
+            // Both end at the deadline, and the loss says more than the failed request.
             reason = HoldHandle::new(inner).lost() => return Err(Error::Lost(reason)),
+            answer = ask_until(core, Lane::Foreground, &hold.target().name, until, renewal) => answer,
         };
         let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
         match answer.reply {

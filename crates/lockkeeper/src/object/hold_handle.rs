@@ -182,6 +182,7 @@ impl HoldView {
                 return (!self.is_released()).then_some(reason);
             }
             tokio::select! {
+                biased;
                 () = changed => {}
                 // The timer only wakes this loop. The clock check above decides.
                 () = self.core.sleep_until(self.hold.deadline()) => {}

@@ -1,6 +1,6 @@
 //! The multi lock.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -13,6 +13,7 @@ use super::rwlock::RwLock;
 use super::semaphore::Semaphore;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::base::random::HashSet;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -203,7 +204,7 @@ impl MultiLock {
     }
 
     fn checked(&self, budget: Budget) -> Result<Vec<SetMember>, Error> {
-        let (mut members, mut names) = (Vec::new(), HashSet::new());
+        let (mut members, mut names) = (Vec::new(), HashSet::default());
         for (queue, own) in &self.members {
             let (queue, request) = (queue.get()?, own.replaced_by(&self.options).request(budget)?);
             for part in queue.target.parts() {

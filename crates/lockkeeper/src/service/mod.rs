@@ -262,9 +262,12 @@ impl Core {
 
     /// Starts a task with the user's work, and counts it in [`carried`](Self::carried) of this keeper and of `others`.
     pub(crate) fn carry(&self, others: &[Arc<Self>], task: BoxFuture<'static, ()>) -> JoinHandle<()> {
-        let mut counts: Vec<_> = others.iter().map(|core| &core.carried).chain([&self.carried]).collect();
-        counts.sort_by_key(|count| Arc::as_ptr(count));
-        counts.dedup_by_key(|count| Arc::as_ptr(count));
+        let mut counts = vec![&self.carried];
+        for core in others {
+            if !counts.iter().any(|count| Arc::ptr_eq(count, &core.carried)) {
+                counts.push(&core.carried);
+            }
+        }
         let running: Vec<_> = counts.into_iter().map(TaskCount::begin).collect();
         self.executor.spawn_for_user(Box::pin(async move {
             task.await;

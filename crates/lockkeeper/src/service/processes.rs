@@ -2,7 +2,6 @@
 //!
 //! All of this is best effort. A failed request leaves a holder undescribed, and never fails a call.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::owner::process_of;
 use crate::base::process::{Process, ProcessId};
+use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
 use crate::engine::{Holder, NO_REPLY_AFTER, ProcessList, ProcessRecord, ProcessRequest};
 
@@ -118,7 +118,7 @@ impl Core {
     /// Describes the processes of holders or waiters by their records. If there are too many, it describes the first.
     pub(crate) async fn describe(&self, holders: &mut [Holder]) {
         let undescribed = holders.iter().filter(|holder| holder.process.is_none());
-        let mut seen = HashSet::new();
+        let mut seen = HashSet::default();
         let ids = undescribed.filter_map(|holder| process_of(&holder.owner).filter(|id| seen.insert(*id)));
         let records = self.records(ids.take(MAX_RECORD_READS).collect()).await;
         for holder in holders {

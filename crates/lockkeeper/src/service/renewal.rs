@@ -1,6 +1,6 @@
 //! Renews the leases of a keeper's holds, and confirms them after a failover.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use super::hold::{AtomicMoment, Hold};
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::Moment;
+use crate::base::random::HashMap;
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;
 
@@ -218,9 +219,10 @@ impl Renewal {
                 self.renew_due(now);
             } else {
                 tokio::select! {
-                    () = tokio::time::sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if wakes_at < Moment::MAX => {}
-                    () = self.wake.notified() => {}
+                    biased;
                     Some(()) = async { failovers.as_mut()?.changed().await.ok() } => self.failed_over(),
+                    () = self.wake.notified() => {}
+                    () = tokio::time::sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if wakes_at < Moment::MAX => {}
                 }
             }
         }
@@ -228,7 +230,7 @@ impl Renewal {
 
     /// Starts one task per renewal group, so that a slow request or shard delays no other.
     fn renew_due(self: &Arc<Self>, now: Moment) {
-        let mut groups: HashMap<u16, Vec<Arc<Hold>>> = HashMap::new();
+        let mut groups: HashMap<u16, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
             let group = hold.target().support.renewal_group;
             groups.entry(group).or_default().push(hold);

@@ -129,6 +129,7 @@ impl Watch {
     /// Waits for `event`, at most until `end`. Fails if the keeper closes.
     async fn wait(&self, end: Moment, event: impl Future<Output = ()>) -> Result<(), Error> {
         tokio::select! {
+            biased;
             () = event => {}
             () = self.core.closes() => {}
             () = self.core.sleep_until(end) => {}

@@ -62,6 +62,8 @@ impl EmbeddedEngine {
     /// An empty engine on a clock of the caller's.
     pub(crate) fn on(clock: Arc<dyn Clock>) -> Self {
         let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        #[cfg(all(repository, feature = "__simulation"))]
+        let epoch = crate::base::random::seeded::start_time().unwrap_or(epoch);
         // Whole milliseconds, so that rounding never lengthens a cooldown in virtual time.
         Self::on_since(clock, u64::try_from(epoch.as_millis() * 1_000).unwrap_or(0))
     }

@@ -120,6 +120,7 @@ async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerStat
     let quorum = &call.quorum;
     // Nothing has been sent yet, so a revocation need not wait for an unreachable node.
     let run = tokio::select! {
+        biased;
         run = quorum.nodes[node].check_uptime(&call) => run?,
         () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Revoked)),
     };

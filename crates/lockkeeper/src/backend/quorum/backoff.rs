@@ -4,13 +4,13 @@
 //! a signal would also wake all waiters while the lock is held. So a refused client retries by a timer. The pause is
 //! random, to keep clients out of step, and grows, so that a long wait costs few requests.
 
-use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 
 /// Upper bound of the first pause.
 const FIRST_PAUSE_MS: u64 = 4;

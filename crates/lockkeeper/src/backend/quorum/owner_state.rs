@@ -4,7 +4,6 @@
 //! later than every request that could still grant to this owner.
 //! A release is final when all nodes are clean.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -12,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::base::lock;
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
 use crate::engine::InFlightRequests;
 
 /// A smaller table is not swept for abandoned owner ids.

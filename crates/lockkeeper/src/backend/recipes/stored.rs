@@ -1,10 +1,11 @@
 //! The values that the objects store, and the rules that recognise them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
 use crate::base::token::Token;
 use crate::engine::{Cooldown, Holder, ObjectSpec, OwnerIds, WRITER, all_specs};
 

@@ -1,7 +1,5 @@
 //! Runs `inspect.lua` and parses its reply.
 
-use std::collections::HashMap;
-
 use redis::Value;
 
 use super::connection::Connection;
@@ -11,6 +9,7 @@ use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::recipes::stored::{GrantRecord, KeyContent, LeasedPermits, NEVER, StoredKeys, parse_token};
 use crate::backend::recipes::{self};
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 use crate::engine::{Answer, Holder, MUTEX, QueueEntry, Reply, StepError, Target};
 
 pub(super) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));

@@ -1,12 +1,12 @@
 //! The next state of a name, which a batch of operations computes without a request.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
 
 use super::record::RecordFields;
 use super::snapshot::{Role, Snapshot};
 use super::store::{NameChange, NewEntry};
 use crate::base::owner::Owner;
+use crate::base::random::{HashMap, HashSet};
 use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
 
 /// The result of an operation on a draft. `None` repeats the operation once the draft is stored.

@@ -6,7 +6,6 @@
 //! A write has the same result in a group as alone. A group has at most one write for each name, so the changes of a
 //! name never share a revision. If the store refuses a whole group, each write is sent again alone.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::store::SessionFuture;
 use crate::base::lock;
+use crate::base::random::HashSet;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Refusal};
 
@@ -161,7 +161,7 @@ impl<S: GroupSender> Grouping<S> {
             let (members, joined) = mpsc::unbounded_channel();
             new_group = Some(joined);
             OpenGroup {
-                names: HashSet::new(),
+                names: HashSet::default(),
                 size: 0,
                 members,
             }

@@ -103,6 +103,7 @@ impl SessionEngine {
         }
         tracing::warn!("session lost");
         self.lost_sessions.send_modify(|count| *count += 1);
+        self.session_lost.notify_waiters();
         // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
         // on etcd is lost with any one of its leases.
         let give_up = self.now().plus(proof.timeout);

@@ -3,7 +3,7 @@
 //! Each snapshot lists all permits, and callers that saw the same free permits would all add their own. So a keeper has
 //! one such transaction in flight for each name. The changes that arrive meanwhile share the next one, and its snapshot.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::slice::from_ref;
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use super::snapshot::Snapshot;
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session, SessionFuture};
 use super::{SessionEngine, reply_of};
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 

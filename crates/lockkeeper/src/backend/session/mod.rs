@@ -36,7 +36,6 @@ pub(crate) mod url;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -44,7 +43,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
-use tokio::sync::{SetOnce, mpsc, oneshot, watch};
+use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
@@ -60,6 +59,7 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
+use crate::base::random::HashMap;
 use crate::base::task;
 use crate::engine::diagnosis::Diagnosis;
 use crate::engine::object::ServerQueue;
@@ -87,6 +87,8 @@ pub(crate) struct SessionEngine {
     config: SessionConfig,
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
+    /// Wakes the contenders. A `watch` would wake them in an order that no seed decides.
+    session_lost: Notify,
     closed: SetOnce<()>,
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
@@ -122,6 +124,7 @@ impl SessionEngine {
             config: config.clone(),
             last_opening: tokio::sync::Mutex::default(),
             lost_sessions: watch::Sender::new(0),
+            session_lost: Notify::new(),
             closed: SetOnce::new(),
             has_stored: AtomicBool::new(false),
             commits: AtomicU64::new(0),

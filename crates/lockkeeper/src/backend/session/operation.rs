@@ -6,7 +6,6 @@
 //! Each write also adds a *receipt*: an entry in the session, under a name of this keeper. After a lost reply, the
 //! receipt says whether the write took effect, whatever other clients have done to the record since.
 
-use std::collections::{HashMap, HashSet};
 use std::iter::{from_fn, repeat};
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -27,6 +26,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
 use crate::engine::{Action, BarrierAction, Cause, InFlightRequests, Operation, Outcome, ParticipantState, StepError};
 use crate::error::Effect;
@@ -100,9 +100,9 @@ impl RecordWriter {
             name,
             kind,
             queue: Vec::new(),
-            results: HashMap::new(),
+            results: HashMap::default(),
             waiters: LocalWaiters::default(),
-            entries: HashSet::new(),
+            entries: HashSet::default(),
             unanswered: None,
             has_written: false,
             next_check: Moment::MAX,
@@ -220,7 +220,7 @@ impl RecordWriter {
 
     /// Moves the first operation of each caller to the front of the queue, and returns those.
     fn next_batch(&mut self) -> Vec<Operation> {
-        let mut callers = HashSet::new();
+        let mut callers = HashSet::default();
         let is_first = |(operation, _): &QueuedOperation| callers.insert(operation.idempotency_key.clone());
         let (first, later): (Vec<_>, _) = self.queue.drain(..).partition(is_first);
         let batch = first.iter().map(|(operation, _)| operation.clone()).collect();

@@ -4,7 +4,6 @@
 //! runs. No reply reliably reveals a restore, so the keeper regularly compares the session's entries with its tasks. A
 //! task starts before the first request for an entry, and ends only after that entry's removal.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use super::snapshot::{Entry, Role};
 use super::store::Session;
 use crate::base::lock;
 use crate::base::name::Name;
+use crate::base::random::HashSet;
 use crate::engine::StepError;
 
 const CHECKS_PER_TIMEOUT: u32 = 3;

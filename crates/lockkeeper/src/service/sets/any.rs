@@ -93,8 +93,9 @@ async fn try_others(
         Err(Error::Busy { name, time_left })
     };
     tokio::select! {
-        result = trying => result,
+        biased;
         never = reading => never,
+        result = trying => result,
     }
 }
 

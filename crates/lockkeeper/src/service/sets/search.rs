@@ -3,7 +3,7 @@
 //! One background task reads all names in random order, subscribes to them, and reads them again. From then on it
 //! reads a name only after its signal, or when its holder may have expired. It stores nothing on the server.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::{GuardResult, TimeLimit};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 use crate::engine::{Lane, StepError, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;

@@ -109,6 +109,7 @@ impl Dispatcher {
             pending::<()>().await;
         };
         tokio::select! {
+            biased;
             () = hurry_releases => {}
             () = handed_off => {}
             () = signalled => {}
@@ -138,6 +139,7 @@ impl Dispatcher {
         let sent = core.clock_now();
         let until = lock(&queue.state).attempt_until(&waiter.request, &core.settings, sent);
         let outcome = tokio::select! {
+            biased;
             outcome = attempt.run(core, Lane::Background, until) => outcome,
             () = self.queue.empties() => return queue.revoke_in_order(&attempt),
         };
@@ -263,6 +265,7 @@ impl Dispatcher {
         }
         let subscription = core.engine.subscribe(target, &topic);
         tokio::select! {
+            biased;
             () = confirmation(core, target, subscription.channel()) => {}
             () = self.queue.empties() => {}
         }

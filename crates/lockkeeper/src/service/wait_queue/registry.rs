@@ -3,7 +3,7 @@
 //! Handles, guards and tasks own the queues. The registry only points to them, and a queue removes itself when its
 //! last owner is gone. So a name that is no longer used takes no memory.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -13,6 +13,7 @@ use super::WaitQueue;
 use super::poll_order::PollOrder;
 use super::state::QueueState;
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 use crate::engine::{MULTI_MUTEX, ObjectSpec, Target};
 use crate::service::{Core, lock};
 

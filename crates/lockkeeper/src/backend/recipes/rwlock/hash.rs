@@ -2,11 +2,12 @@
 //!
 //! Each read hold expires with its own key. The hash expires with the longest of them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
 use crate::backend::recipes::stored::{READ_MODE, WRITE_MODE, is_digits};
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
 use crate::engine::{StepError, Target};
 
 /// How many read holds one step examines. Each is a key, and a hash may count any number of them.
@@ -57,7 +58,7 @@ fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -
 
 /// Each holder's longest read hold, for an inspection. Empty if there are too many holds to examine.
 pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<String, Option<u64>> {
-    let mut ttls = HashMap::new();
+    let mut ttls = HashMap::default();
     if let Ok(Some(lock)) = read_lock(store, target)
         && !are_too_many(lock.holders.values().copied())
     {

@@ -1,10 +1,11 @@
 //! Keys with values and expiries, as Redis has them.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::backend::recipes::stored::MAX_MODE_LEN;
 use crate::base::clock::Moment;
+use crate::base::random::HashMap;
 
 /// The time at which a step runs, on the deadline clock and as server time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ mod entries;
 
 use std::future::pending;
 use std::mem::take;
+use std::pin::pin;
 use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +119,8 @@ impl Contender {
 
     /// Runs until no entry is left in the session.
     async fn serve(mut self, steps: &mut mpsc::UnboundedReceiver<ContenderStep>) {
-        let (mut backoff, mut lost_sessions) = (Backoff::reconnecting(), self.engine.lost_sessions.subscribe());
+        let (mut backoff, engine) = (Backoff::reconnecting(), Arc::clone(&self.engine));
+        let mut session_lost = pin!(engine.session_lost.notified());
         loop {
             let left = self.expires.since(self.engine.now());
             let until_check = self.next_check.since(self.engine.now());
@@ -133,7 +135,7 @@ impl Contender {
                 biased;
                 Some(step) = steps.recv() => self.perform(step).await,
                 event = watched => self.changed(event).await,
-                _ = lost_sessions.changed() => {}
+                () = &mut session_lost => session_lost.set(engine.session_lost.notified()),
                 () = sleep(left), if self.expires < Moment::MAX => {
                     if self.expires <= self.engine.now() && self.leave().await.is_err() {
                         self.expires = self.engine.now().plus(backoff.next());

@@ -1,0 +1,124 @@
+//! The library's sources of chance, apart from `fastrand`: random bytes, and the order of hash maps.
+//!
+//! The simulation can seed them for one thread, so that a run repeats exactly. Other builds have no way to do that.
+
+#[cfg(not(all(repository, feature = "__simulation")))]
+use std::hash::RandomState as HashKeys;
+
+#[cfg(all(repository, feature = "__simulation"))]
+use self::seeded::HashKeys;
+
+/// A hash map whose order follows the seed of a simulation.
+pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, HashKeys>;
+
+/// A hash set whose order follows the seed of a simulation.
+pub(crate) type HashSet<T> = std::collections::HashSet<T, HashKeys>;
+
+/// Random bytes from the operating system. A generator in memory would repeat in a cloned virtual machine.
+pub(super) fn bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    #[cfg(all(repository, feature = "__simulation"))]
+    if seeded::is_seeded() {
+        fastrand::fill(&mut bytes);
+        return bytes;
+    }
+    // Without randomness two processes could share an owner id, so a panic is the only safe option.
+    getrandom::fill(&mut bytes).expect("the operating system must provide random bytes");
+    bytes
+}
+
+#[cfg(all(repository, feature = "__simulation"))]
+pub(crate) mod seeded {
+    use std::cell::Cell;
+    use std::hash::{BuildHasher, DefaultHasher, Hasher};
+    use std::marker::PhantomData;
+    use std::time::Duration;
+
+    thread_local! {
+        static IS_SEEDED: Cell<bool> = const { Cell::new(false) };
+    }
+
+    /// Keeps its thread seeded until it is dropped.
+    #[derive(Debug)]
+    #[must_use = "the thread is seeded only while this exists"]
+    pub struct Seeded {
+        previous: (bool, u64),
+        on_one_thread: PhantomData<*const ()>,
+    }
+
+    /// Makes all chance on this thread follow `seed`: `fastrand`, owner ids, hash maps and a server's start time.
+    pub fn seed(seed: u64) -> Seeded {
+        let previous = (IS_SEEDED.replace(true), fastrand::get_seed());
+        fastrand::seed(seed);
+        Seeded {
+            previous,
+            on_one_thread: PhantomData,
+        }
+    }
+
+    impl Drop for Seeded {
+        fn drop(&mut self) {
+            IS_SEEDED.set(self.previous.0);
+            fastrand::seed(self.previous.1);
+        }
+    }
+
+    pub(super) fn is_seeded() -> bool {
+        IS_SEEDED.get()
+    }
+
+    /// A time since 1970 that stands for the wall clock, if the thread is seeded.
+    pub(crate) fn start_time() -> Option<Duration> {
+        is_seeded().then(|| Duration::from_millis(fastrand::u64(1_700_000_000_000..1_900_000_000_000)))
+    }
+
+    /// Like `RandomState`, but with a key from `fastrand`.
+    #[derive(Clone, Debug)]
+    pub(crate) struct HashKeys(u64);
+
+    impl Default for HashKeys {
+        fn default() -> Self {
+            Self(fastrand::u64(..))
+        }
+    }
+
+    impl BuildHasher for HashKeys {
+        type Hasher = DefaultHasher;
+
+        fn build_hasher(&self) -> DefaultHasher {
+            let mut hasher = DefaultHasher::new();
+            hasher.write_u64(self.0);
+            hasher
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::seeded::{seed, start_time};
+    use super::*;
+
+    fn draw() -> impl PartialEq + std::fmt::Debug {
+        (bytes::<16>(), Vec::from_iter(HashSet::from_iter(0..20)), start_time())
+    }
+
+    #[test]
+    fn a_seed_decides_bytes_orders_and_the_start_time() {
+        let [first, again, other] = [1, 1, 2].map(|number| {
+            let _seeded = seed(number);
+            draw()
+        });
+        assert_eq!(first, again);
+        assert_ne!(first, other);
+    }
+
+    #[test]
+    fn bytes_ignore_the_seed_of_fastrand_on_a_thread_that_is_not_seeded() {
+        drop(seed(1));
+        let [first, again] = [1, 1].map(|number| {
+            fastrand::seed(number);
+            bytes::<16>()
+        });
+        assert_ne!(first, again);
+    }
+}
