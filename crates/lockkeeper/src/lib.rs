@@ -96,6 +96,9 @@ pub mod guide;
 pub mod postgres;
 #[cfg(feature = "redis")]
 pub mod redis;
+#[cfg(all(repository, feature = "__simulation"))]
+#[doc(hidden)]
+pub mod simulation;
 
 mod backend;
 mod base;
@@ -106,8 +109,6 @@ mod error;
 mod keeper;
 mod object;
 mod service;
-#[cfg(test)]
-mod simulation;
 
 pub use base::clock::Clock;
 pub use base::kind::ObjectKind;

@@ -75,7 +75,7 @@ impl KeeperBuilder {
 
 impl Keeper {
     /// Waits for the first connection.
-    pub(super) fn connected(self) -> BoxFuture<'static, Result<Self, Error>> {
+    pub(crate) fn connected(self) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             self.core.engine.ready().await?;
             self.core.record_process().await;

@@ -14,6 +14,8 @@ mod redis;
 mod scan;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod session;
+#[cfg(all(repository, feature = "__simulation"))]
+mod simulated;
 mod stats;
 
 use std::sync::Arc;

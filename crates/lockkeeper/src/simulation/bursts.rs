@@ -4,35 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::network::{FaultyConnection, Network, Plan, Traffic};
-use crate::backend::embedded::EmbeddedEngine;
+use super::{Network, RedisModel};
 use crate::base::name::Name;
-use crate::base::process::ProcessId;
 use crate::engine::{FAIR_MUTEX, MUTEX, ObjectSpec, READER};
 use crate::error::Error;
+use crate::keeper::Keeper;
 use crate::object::options::Options;
+use crate::service::Core;
 use crate::service::attempt::{Budget, Request};
-use crate::service::executor::Executor;
 use crate::service::wait_queue::GuardInner;
-use crate::service::{Core, Settings};
 
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 const BURST: usize = 2_000;
 
-fn client() -> (Arc<Core>, Arc<Traffic>) {
-    let server = Arc::new(EmbeddedEngine::new());
-    let traffic = Traffic::new(&server, &Plan::default(), Network::default());
-    let engine = Arc::new(FaultyConnection::new(&server, &traffic));
-    let core = Core::new(
-        ProcessId::random(),
-        engine,
-        Executor::shared(Handle::current()),
-        Settings::default(),
-    );
-    (core, traffic)
+fn client() -> (Arc<Core>, Network) {
+    let network = Network::new();
+    let keeper = RedisModel::new(&network).keeper(&network.link(), Keeper::builder());
+    (keeper.core, network)
 }
 
 async fn acquire(
@@ -59,13 +49,17 @@ fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Ite
 #[tokio::test(start_paused = true)]
 async fn live_callers_overtake_the_clean_up() {
     for spec in [&MUTEX, &FAIR_MUTEX, &READER] {
-        let (core, traffic) = client();
+        let (core, network) = client();
         let guard = acquire(&core, spec, BURST, Budget::Try).await.unwrap();
         abandon(&core, spec, 0..BURST);
-        let (before, began) = (traffic.sent(), Instant::now());
+        let (before, began) = (network.sent(), Instant::now());
         drop(guard);
         sleep(ROUND_TRIP / 2).await;
-        assert!(traffic.sent() - before < BURST / 4, "{}", traffic.sent() - before);
+        assert!(
+            network.sent() - before < BURST as u64 / 4,
+            "{}",
+            network.sent() - before
+        );
         sleep(ROUND_TRIP).await;
         assert!(core.queues.all().iter().all(|queue| {
             let is_dropped_guard = queue.target.name.as_str() == BURST.to_string();
@@ -85,12 +79,12 @@ async fn live_callers_overtake_the_clean_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_times_out_behind_the_clean_up_adds_nothing_to_it() {
-    let (core, traffic) = client();
+    let (core, network) = client();
     abandon(&core, &FAIR_MUTEX, 0..1);
     let late = acquire(&core, &FAIR_MUTEX, 0, Budget::Within(ROUND_TRIP / 2)).await;
     assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
     sleep(ROUND_TRIP).await;
-    assert_eq!(traffic.sent(), 2, "the first call's acquire and release");
+    assert_eq!(network.sent(), 2, "the first call's acquire and release");
 }
 
 #[tokio::test(start_paused = true)]

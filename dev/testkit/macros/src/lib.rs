@@ -19,7 +19,9 @@ pub fn test(arguments: proc_macro::TokenStream, function: proc_macro::TokenStrea
 
 fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::Result<TokenStream> {
     let lanes = quote!(::lockkeeper_testkit::lanes);
-    if let Some(unknown) = (function.attrs.iter()).find(|one| one.path().is_ident("ignore") || one.path().is_ident("should_panic")) {
+    if let Some(unknown) =
+        (function.attrs.iter()).find(|one| one.path().is_ident("ignore") || one.path().is_ident("should_panic"))
+    {
         let advice = "put a slow test into a later lane, and check a panic with `lanes::panic_of`";
         return Err(Error::new_spanned(unknown, advice));
     }

@@ -170,7 +170,7 @@ impl EmbeddedEngine {
 }
 
 /// Dispatches a step to its object.
-fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
+pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
             record_request(&step.requests, store.now.at);

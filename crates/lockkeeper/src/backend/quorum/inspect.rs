@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::broadcast::Broadcast;
 use super::{CONNECT_GRACE, Quorum, QuorumCall};
 use crate::backend::recipes::may_be_data;
-use crate::engine::{Engine, Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
+use crate::engine::{Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
 
 /// Minimum wait for slow nodes once a majority has replied. It is long because an operator wants to see all nodes.
 const INSPECT_GRACE: Duration = Duration::from_millis(200);

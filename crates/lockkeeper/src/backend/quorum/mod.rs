@@ -27,7 +27,9 @@ use tokio::time::Instant;
 
 use self::backoff::ContentionBackoff;
 use self::broadcast::Broadcast;
-use self::node::QuorumNode;
+#[cfg(all(repository, feature = "__simulation"))]
+pub(crate) use self::node::NodeEngine;
+pub(crate) use self::node::QuorumNode;
 use self::owner_state::OwnerStates;
 use crate::backend::redis::QuorumConfig;
 use crate::backend::redis::listing::ScanPosition;
@@ -88,14 +90,25 @@ impl QuorumEngine {
     /// Creates an engine that connects on first use.
     pub(crate) fn new(config: QuorumConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Arc<Self> {
         let node = |config| QuorumNode::new(config, &clock, &keeper);
+        let nodes = config.nodes.into_iter().map(node).collect();
+        Self::of_nodes(nodes, config.quarantine, clock, keeper)
+    }
+
+    /// Creates an engine on the engines of its nodes.
+    pub(crate) fn of_nodes(
+        nodes: Vec<QuorumNode>,
+        quarantine: Duration,
+        clock: Arc<dyn Clock>,
+        keeper: Handle,
+    ) -> Arc<Self> {
         let quorum = Arc::new(Quorum {
-            majority: config.nodes.len() / 2 + 1,
-            nodes: config.nodes.into_iter().map(node).collect(),
+            majority: nodes.len() / 2 + 1,
+            nodes,
             clock,
             keeper,
             owners: OwnerStates::default(),
             backoff: ContentionBackoff::default(),
-            min_quarantine: config.quarantine,
+            min_quarantine: quarantine,
             longest_lease_ms: AtomicU64::new(0),
             has_tried_connecting: AtomicBool::new(false),
         });

@@ -2,18 +2,54 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use super::QuorumCall;
+use crate::backend::redis::uptime::ServerRun;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::{Clock, Moment};
-use crate::engine::{Cause, StepError};
+use crate::engine::{Cause, Engine, Lane, StepError, Subscription};
+
+/// What a quorum needs from the engine of one node, besides its steps.
+pub(crate) trait NodeEngine: Engine {
+    /// Connects, if there is no connection.
+    fn reach(&self) -> BoxFuture<'_, Result<(), StepError>>;
+
+    /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
+    fn run(&self, lane: Lane, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
+
+    /// Returns the server's run as of the latest connection, or `None` if there was none or restarts are not tracked.
+    fn known_run(&self) -> Result<Option<ServerRun>, StepError>;
+
+    /// Subscribes to a channel by its name.
+    fn listen(&self, channel: &str) -> Subscription;
+}
+
+impl NodeEngine for RedisEngine {
+    fn reach(&self) -> BoxFuture<'_, Result<(), StepError>> {
+        Self::reach(self)
+    }
+
+    fn run(&self, lane: Lane, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+        Box::pin(Self::run(self, lane, until))
+    }
+
+    fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
+        Self::known_run(self)
+    }
+
+    fn listen(&self, channel: &str) -> Subscription {
+        Self::listen(self, channel)
+    }
+}
 
 #[derive(Clone)]
-pub(super) struct QuorumNode {
-    pub(super) engine: Arc<RedisEngine>,
+pub(crate) struct QuorumNode {
+    pub(crate) engine: Arc<dyn NodeEngine>,
     /// Host and port, for messages.
-    pub(super) name: String,
+    pub(crate) name: String,
 }
 
 impl QuorumNode {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::owner::Owner;
-use crate::engine::{Notice, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, SignalTable};
+use crate::engine::{Channel, Notice, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, SignalTable};
 
 /// How far the token in a message may be ahead of the server's time.
 ///
@@ -12,7 +12,7 @@ use crate::engine::{Notice, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, Signal
 const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 
 /// A published message.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Message {
     Number(i64),
     /// The lock is left free for outside subscribers. Redisson parses this message as the number 0.
@@ -37,7 +37,13 @@ impl Message {
     /// Delivers the message to this process's subscribers of a channel.
     pub(crate) fn deliver(self, table: &SignalTable, name: &str) {
         // The table must be unlocked here. Waking may drop a task of a stopped runtime, which then unsubscribes.
-        let Some(channel) = table.get(name) else { return };
+        if let Some(channel) = table.get(name) {
+            self.deliver_to(&channel);
+        }
+    }
+
+    /// Delivers the message to the subscribers of one channel.
+    pub(crate) fn deliver_to(self, channel: &Channel) {
         match self {
             Self::Number(number) => channel.message(Some(number)),
             Self::Unknown => channel.message(None),

@@ -36,7 +36,7 @@ mod signals;
 mod slot;
 mod splitting;
 mod steps;
-mod uptime;
+pub(crate) mod uptime;
 
 #[cfg(test)]
 mod script_tests;

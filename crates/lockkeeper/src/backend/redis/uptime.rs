@@ -33,16 +33,16 @@ impl ServerRun {
 ///
 /// Each new connection updates it. That is enough, because a restart closes all connections.
 #[derive(Default)]
-pub(super) struct Uptime(Mutex<Option<Result<ServerRun, StepError>>>);
+pub(crate) struct Uptime(Mutex<Option<Result<ServerRun, StepError>>>);
 
 impl Uptime {
     /// Returns the last known run, or `None` before the first connection.
-    pub(super) fn run(&self) -> Option<Result<ServerRun, StepError>> {
+    pub(crate) fn run(&self) -> Option<Result<ServerRun, StepError>> {
         lock(&self.0).clone()
     }
 
     /// Records the reply to `INFO server`.
-    pub(super) fn learn(&self, info: &Result<Value, StepError>, now: Moment) {
+    pub(crate) fn learn(&self, info: &Result<Value, StepError>, now: Moment) {
         let incomplete = || StepError::not_sent("INFO server has no run_id or no uptime_in_seconds");
         let reported = info.as_ref().map_err(StepError::clone);
         let reported = reported.and_then(|info| parse(info, now).ok_or_else(incomplete));

@@ -38,7 +38,7 @@ fn the_crates_readme_lists_every_example_and_feature() {
     let names = examples
         .map(|entry| entry.unwrap().file_name().to_string_lossy().replace(".rs", ""))
         .chain(features.iter().map(|(name, _)| (*name).to_owned()));
-    for name in names.filter(|name| name != "default") {
+    for name in names.filter(|name| name != "default" && !name.starts_with("__")) {
         assert!(
             include_str!("../../../README.md").contains(&format!("| `{name}` |")),
             "{name} is not listed"

@@ -140,9 +140,12 @@ impl Keyspace {
 
     /// Drops what has expired whenever the number of keys has doubled, so that names used once do not pile up.
     fn sweep(&mut self, now: Now) {
-        if self.entries.len() < self.sweep_at.max(MIN_KEYS_TO_SWEEP) {
-            return;
+        if self.entries.len() >= self.sweep_at.max(MIN_KEYS_TO_SWEEP) {
+            self.remove_expired(now);
         }
+    }
+
+    pub(crate) fn remove_expired(&mut self, now: Now) {
         self.entries.retain(|_, entry| entry.is_live(now.at));
         self.sweep_at = self.entries.len() * 2;
     }

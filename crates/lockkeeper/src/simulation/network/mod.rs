@@ -1,0 +1,299 @@
+//! The simulated network between processes and servers. It knows no engine.
+//!
+//! Each process has a [`Link`], and each server is a node with a number. A [`Call`] travels to its node, runs a closure
+//! there, and travels back. A [`Rule`] or the [chooser](Network::choose) can give it a [`Fault`].
+
+mod call;
+mod fault;
+mod journal;
+mod link;
+mod matcher;
+mod rule;
+mod travel;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+pub use self::call::{Call, CallKind};
+pub use self::fault::{Fault, Faults};
+use self::journal::Journal;
+pub use self::link::Link;
+use self::link::LinkState;
+pub use self::matcher::Matcher;
+pub use self::rule::Rule;
+pub(crate) use self::travel::{connection_reset, pause};
+use crate::base::clock::Clock;
+use crate::base::{lock, task};
+use crate::service::OnDrop;
+
+/// How long a message takes in each direction, unless a test sets another time.
+const DEFAULT_LATENCY: Duration = Duration::from_millis(1);
+
+type Chooser = Box<dyn FnMut(&Call) -> Option<Fault> + Send>;
+
+/// A network in virtual time. Clones are the same network.
+#[derive(Clone)]
+pub struct Network(Arc<Shared>);
+
+struct Shared {
+    runtime: Handle,
+    clock: Arc<VirtualClock>,
+    state: Mutex<State>,
+    /// Apart from the state, so that the chooser can use the network's controls.
+    chooser: Mutex<Option<Chooser>>,
+    /// Signalled when a link or a node changes.
+    changed: Notify,
+    /// Signalled when no request is in flight any more.
+    drained: Notify,
+}
+
+struct State {
+    latency: Duration,
+    links: Vec<LinkState>,
+    /// The nodes that do not work.
+    outages: BTreeMap<usize, Outage>,
+    rules: Vec<Rule>,
+    in_flight: usize,
+    journal: Journal,
+}
+
+/// Why a node does not reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outage {
+    /// With the time at which a [`Fault::Freeze`] ends.
+    Frozen(Option<Duration>),
+    Stopped,
+    Isolated,
+}
+
+/// The virtual time since the network was created.
+#[derive(Debug)]
+struct VirtualClock(Instant);
+
+impl Clock for VirtualClock {
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
+impl Network {
+    /// Creates a network without faults on the current runtime.
+    pub fn new() -> Self {
+        let network = Self(Arc::new(Shared {
+            runtime: Handle::current(),
+            clock: Arc::new(VirtualClock(Instant::now())),
+            state: Mutex::new(State {
+                latency: DEFAULT_LATENCY,
+                links: Vec::new(),
+                outages: BTreeMap::new(),
+                rules: Vec::new(),
+                in_flight: 0,
+                journal: Journal::new(),
+            }),
+            chooser: Mutex::new(None),
+            changed: Notify::new(),
+            drained: Notify::new(),
+        }));
+        // The chooser and the rules may own the network. The end of the runtime breaks that cycle.
+        let shared = Arc::clone(&network.0);
+        let at_shutdown = OnDrop::new(move || {
+            let rules = std::mem::take(&mut lock(&shared.state).rules);
+            let chooser = lock(&shared.chooser).take();
+            drop((rules, chooser));
+        });
+        network.spawn(async move {
+            let _at_shutdown = at_shutdown;
+            std::future::pending::<()>().await;
+        });
+        network
+    }
+
+    /// Adds a process. Links are numbered from 0.
+    pub fn link(&self) -> Link {
+        let mut state = self.state();
+        state.links.push(LinkState::default());
+        Link::new(self, state.links.len() - 1)
+    }
+
+    /// The virtual time since the network was created.
+    pub fn now(&self) -> Duration {
+        self.0.clock.now()
+    }
+
+    /// The clock of [`now`](Self::now).
+    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
+        self.0.clock.clone()
+    }
+
+    /// Sets how long a message takes in each direction. Tokio's timers count whole milliseconds.
+    pub fn set_latency(&self, latency: Duration) {
+        self.state().latency = latency;
+    }
+
+    /// Selects calls of all links for a fault.
+    pub fn on(&self, matcher: Matcher) -> Faults {
+        Faults::new(self, matcher)
+    }
+
+    /// Removes all rules, and forwards what they held back.
+    pub fn clear(&self) {
+        let rules = std::mem::take(&mut self.state().rules);
+        rules.iter().for_each(Rule::remove);
+    }
+
+    /// Sets the function that may choose a fault for each call, as it is sent. It replaces the previous one.
+    ///
+    /// The function may use any control of the network or a server, except this one.
+    pub fn choose(&self, chooser: impl FnMut(&Call) -> Option<Fault> + Send + 'static) {
+        *lock(&self.0.chooser) = Some(Box::new(chooser));
+    }
+
+    /// Freezes a server. Its requests wait, and run in order after the [thaw](Self::thaw).
+    pub fn freeze(&self, node: usize) {
+        self.begin_outage(node, Outage::Frozen(None));
+    }
+
+    /// Ends a freeze.
+    pub fn thaw(&self, node: usize) {
+        self.end_outage(node, |outage| matches!(outage, Outage::Frozen(_)));
+    }
+
+    /// Closes a server's port and resets its connections. The server keeps its data.
+    pub fn stop(&self, node: usize) {
+        self.begin_outage(node, Outage::Stopped);
+    }
+
+    /// Opens the port of a stopped server.
+    pub fn start(&self, node: usize) {
+        self.end_outage(node, |outage| outage == Outage::Stopped);
+    }
+
+    /// Cuts a server off from all processes. Requests and replies are lost without an error.
+    pub fn isolate(&self, node: usize) {
+        self.begin_outage(node, Outage::Isolated);
+    }
+
+    /// Ends a server's isolation.
+    pub fn rejoin(&self, node: usize) {
+        self.end_outage(node, |outage| outage == Outage::Isolated);
+    }
+
+    /// Ends all outages of servers and all partitions. Crashed processes stay dead.
+    pub fn heal_all(&self) {
+        self.change(|state| {
+            state.outages.clear();
+            state.links.iter_mut().for_each(LinkState::heal);
+        });
+    }
+
+    /// How many calls were sent. This is the number of the next call.
+    pub fn sent(&self) -> u64 {
+        self.state().journal.sent()
+    }
+
+    /// Waits until no request or reply is in flight. Signals do not count.
+    pub async fn settled(&self) {
+        self.until(&self.0.drained, |state| state.in_flight == 0).await;
+    }
+
+    /// The calls since the log was cleared, oldest first.
+    pub fn log(&self) -> Vec<Arc<Call>> {
+        self.state().journal.calls().to_vec()
+    }
+
+    /// The matching calls in the log.
+    pub fn calls(&self, matcher: &Matcher) -> Vec<Arc<Call>> {
+        let mut calls = self.log();
+        calls.retain(|call| matcher.matches(call));
+        calls
+    }
+
+    /// Counts the matching calls in the log.
+    pub fn count(&self, matcher: &Matcher) -> usize {
+        self.calls(matcher).len()
+    }
+
+    /// One line for each thing that happened to a call in the log, in order and with its time.
+    pub fn trace(&self) -> Vec<String> {
+        self.state().journal.trace()
+    }
+
+    /// Empties the log and the trace.
+    pub fn clear_log(&self) {
+        self.state().journal.clear();
+    }
+
+    /// Sets whether calls are logged. Long runs turn that off.
+    pub fn keep_log(&self, is_kept: bool) {
+        self.state().journal.is_kept = is_kept;
+    }
+
+    /// Whether the server's port is closed, which its clients notice at once.
+    pub(crate) fn is_stopped(&self, node: usize) -> bool {
+        self.state().outages.get(&node) == Some(&Outage::Stopped)
+    }
+
+    /// Starts a task on the network's runtime.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        task::spawn(&self.0.runtime, work);
+    }
+
+    /// Freezes a working server, and thaws it after `length`.
+    fn freeze_for(&self, node: usize, length: Duration) {
+        if self.state().outages.contains_key(&node) {
+            return;
+        }
+        let (network, freeze) = (self.clone(), Outage::Frozen(Some(self.now() + length)));
+        self.begin_outage(node, freeze);
+        self.spawn(async move {
+            sleep(length).await;
+            network.end_outage(node, |outage| outage == freeze);
+        });
+    }
+
+    fn begin_outage(&self, node: usize, outage: Outage) {
+        self.change(|state| _ = state.outages.insert(node, outage));
+    }
+
+    fn end_outage(&self, node: usize, is_meant: impl Fn(Outage) -> bool) {
+        self.change(|state| state.outages.retain(|at, outage| *at != node || !is_meant(*outage)));
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0.state)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state());
+        self.0.changed.notify_waiters();
+    }
+
+    /// Waits for a condition. `Notify` wakes its waiters in order, which keeps a run deterministic.
+    async fn until(&self, signal: &Notify, condition: impl Fn(&State) -> bool) {
+        loop {
+            let signalled = signal.notified();
+            if condition(&self.state()) {
+                return;
+            }
+            signalled.await;
+        }
+    }
+}
+
+impl Default for Network {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl fmt::Debug for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Network").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,249 @@
+//! The engine of a keeper on one server of the model.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::server::{ModelServer, micros};
+use super::steps::{describe, detach};
+use super::{ModelOptions, RedisDefect};
+use crate::backend::quorum::NodeEngine;
+use crate::backend::recipes::keys::name_of;
+use crate::backend::redis::uptime::{ServerRun, Uptime};
+use crate::base::clock::{Clock, Moment};
+use crate::base::lock;
+use crate::base::name::Name;
+use crate::base::pattern::Pattern;
+use crate::base::process::ProcessId;
+use crate::engine::{
+    Answer, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, SignalTable,
+    Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+};
+use crate::simulation::network::{Call, CallKind, Link, connection_reset};
+
+pub(super) struct ModelEngine {
+    link: Link,
+    server: ModelServer,
+    clock: Arc<dyn Clock>,
+    process: ProcessId,
+    options: ModelOptions,
+    signals: Arc<SignalTable>,
+    failovers: watch::Receiver<u64>,
+    uptime: Uptime,
+    /// The server's run when the engine last connected. Only a keeper with a quarantine needs to connect.
+    connected_to: Mutex<Option<u64>>,
+    round_trips: AtomicU64,
+}
+
+impl ModelEngine {
+    pub(super) fn new(
+        link: &Link,
+        server: &ModelServer,
+        clock: &Arc<dyn Clock>,
+        process: ProcessId,
+        options: ModelOptions,
+        signals: Arc<SignalTable>,
+    ) -> Self {
+        Self {
+            link: link.clone(),
+            server: server.clone(),
+            clock: Arc::clone(clock),
+            process,
+            options,
+            signals,
+            failovers: server.add_client(process, link),
+            uptime: Uptime::default(),
+            connected_to: Mutex::new(None),
+            round_trips: AtomicU64::new(0),
+        }
+    }
+
+    fn now(&self) -> Moment {
+        Moment::of(&*self.clock)
+    }
+
+    fn new_call(&self, kind: CallKind) -> Call {
+        Call::new(kind, self.server.node())
+    }
+
+    /// Sends a request. A restart of the server resets the connection that carries it.
+    fn send<T: Send + 'static>(
+        &self,
+        call: Call,
+        limit: Duration,
+        mut serve: impl FnMut(&ModelServer) -> Result<T, StepError> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, StepError>> {
+        let (server, run) = (self.server.clone(), self.server.run());
+        self.link.call(call, limit, move || {
+            if server.run() != run {
+                return Err(connection_reset(server.node()));
+            }
+            serve(&server)
+        })
+    }
+
+    /// Connects and reads the server's uptime, which changes nothing.
+    async fn connect(&self, limit: Duration) -> Result<(), StepError> {
+        let call = self.new_call(CallKind::Connect);
+        let reply = self.send(call, limit, |server| Ok((server.run(), server.info()))).await;
+        let (run, info) = reply.map_err(|error| StepError::none(error.cause))?;
+        if self.options.quarantine.is_some() {
+            let info = ::redis::Value::BulkString(info.into_bytes());
+            self.uptime.learn(&Ok(info), self.now());
+        }
+        *lock(&self.connected_to) = Some(run);
+        Ok(())
+    }
+
+    /// Connects again after a restart, if the engine tracks restarts. Returns what is left of `limit`.
+    async fn stay_connected(&self, limit: Duration) -> Result<Duration, StepError> {
+        let began = Instant::now();
+        while self.options.quarantine.is_some() && *lock(&self.connected_to) != Some(self.server.run()) {
+            self.connect(limit.saturating_sub(began.elapsed())).await?;
+        }
+        Ok(limit.saturating_sub(began.elapsed()))
+    }
+
+    async fn perform_step(&self, mut step: Step, limit: Duration) -> Result<Answer, StepError> {
+        let limit = self.stay_connected(limit).await?;
+        let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(limit));
+        let records = detach(&mut step);
+        // A use-by of 0 would mean that no request is open.
+        let last = micros(use_by).max(1);
+        let in_flight = match &step {
+            Step::Acquire(_) => vec![records[0].acquiring(sent, last)?],
+            _ => Vec::from_iter(records.iter().map(|record| record.sending_until(sent, last))),
+        };
+        let unanswered = match &step {
+            Step::Release(release) => release.unanswered.clone(),
+            _ => None,
+        };
+        let (call, use_by) = (describe(&step, self.server.node()), records.first().map(|_| use_by));
+        self.round_trips.fetch_add(1, Ordering::Relaxed);
+        let result = self.send(call, limit, move |server| server.serve(step.clone(), use_by));
+        let result = result.await;
+        for request in in_flight {
+            match &result {
+                Ok(_) => request.answered(),
+                Err(error) if error.is_final() => request.refused(error.effect),
+                Err(_) => {}
+            }
+        }
+        let served = result?;
+        let open_until = unanswered.map_or(0, |requests| requests.open_until());
+        let open_for = open_until.checked_sub(micros(served.at).max(1));
+        let counts_from_the_answer = self.server.has(RedisDefect::CountsFromTheAnswer);
+        let sent = if counts_from_the_answer { self.now() } else { sent };
+        Ok(Answer {
+            open_for: open_for.map(Duration::from_micros),
+            ..Answer::new(served.reply, sent, served.stamp)
+        })
+    }
+}
+
+impl Engine for ModelEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    fn perform(&self, _lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        Box::pin(self.perform_step(step, limit))
+    }
+
+    /// All names in one page, whether they match or not.
+    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+        self.round_trips.fetch_add(1, Ordering::Relaxed);
+        self.send(self.new_call(CallKind::List), limit, |server| {
+            let keys = server.keys();
+            let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
+            Ok((names.collect(), None))
+        })
+    }
+
+    fn peek<'a>(&'a self, _lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+        peek_in_batches(names, PEEK_BATCH, move |batch| {
+            let call = Call {
+                names: batch.iter().map(|name| name.as_str().to_owned()).collect(),
+                ..self.new_call(CallKind::Peek)
+            };
+            let batch = batch.to_vec();
+            self.round_trips.fetch_add(1, Ordering::Relaxed);
+            self.send(call, limit, move |server| {
+                Ok(server.with_store(|store| {
+                    let keys = batch.iter().map(Name::stored);
+                    let found = keys.map(|key| store.get(key).is_some().then(|| Occupied::until(store.ttl(key))));
+                    found.collect()
+                }))
+            })
+        })
+    }
+
+    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+        let detail = match request {
+            ProcessRequest::Record(_) => "record",
+            ProcessRequest::Read(_) => "read",
+            ProcessRequest::ListConnected => "list",
+        };
+        let call = Call {
+            detail: detail.to_owned(),
+            ..self.new_call(CallKind::Process)
+        };
+        let sender = self.process;
+        Box::pin(async move {
+            let listed = self.send(call, limit, move |server| Ok(server.processes(sender, request)));
+            listed.await
+        })
+    }
+
+    fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
+        self.listen(&target.channel_of(topic))
+    }
+
+    fn support(&self, target: &Target) -> Support {
+        Support {
+            hands_off_remotely: self.options.hands_off,
+            ..Support::of(target.spec)
+        }
+    }
+
+    fn failovers(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.failovers.clone())
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.round_trips.load(Ordering::Relaxed)
+    }
+}
+
+impl NodeEngine for ModelEngine {
+    fn reach(&self) -> BoxFuture<'_, Result<(), StepError>> {
+        Box::pin(self.connect(self.options.response_limit))
+    }
+
+    fn run(&self, _lane: Lane, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+        Box::pin(async move {
+            let limit = until.saturating_duration_since(Instant::now());
+            self.stay_connected(limit).await?;
+            self.known_run()
+        })
+    }
+
+    fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
+        self.uptime.run().transpose()
+    }
+
+    fn listen(&self, channel: &str) -> Subscription {
+        self.signals.subscribe(channel)
+    }
+}
+
+impl fmt::Debug for ModelEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ModelEngine").field(&self.server.node()).finish()
+    }
+}

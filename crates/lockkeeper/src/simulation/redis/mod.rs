@@ -1,0 +1,126 @@
+//! The model of Redis behind the network: one server, or the nodes of a quorum.
+//!
+//! A [`server`] runs the embedded steps, which the differential test holds against the scripts. A keeper's [`engine`]
+//! stands in for the driver, and has its [`subscriptions`]. Unlike the driver, it does not hedge or batch, its calls
+//! overtake each other, and it knows the server's time exactly.
+
+mod controls;
+mod engine;
+mod server;
+mod steps;
+mod subscriptions;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::engine::ModelEngine;
+pub use self::server::ModelServer;
+use super::network::{Link, Network};
+use crate::backend::quorum::{QuorumEngine, QuorumNode};
+use crate::base::lock;
+use crate::error::Error;
+use crate::keeper::{Keeper, KeeperBuilder};
+
+/// One Redis server or a quorum, from which keepers are created.
+#[derive(Clone, Debug)]
+pub struct RedisModel {
+    servers: Vec<ModelServer>,
+    is_quorum: bool,
+}
+
+/// The settings that a real keeper takes from its URL.
+#[derive(Clone, Copy, Debug)]
+pub struct ModelOptions {
+    /// How long one request may take.
+    pub response_limit: Duration,
+    /// How long a restarted node of a quorum does not vote. `None` declares the nodes durable.
+    pub quarantine: Option<Duration>,
+    /// Whether one server hands a mutex off to other processes. With confirming replicas it does not.
+    pub hands_off: bool,
+}
+
+impl Default for ModelOptions {
+    fn default() -> Self {
+        Self {
+            response_limit: Duration::from_secs(2),
+            quarantine: None,
+            hands_off: true,
+        }
+    }
+}
+
+/// A planted defect, which the simulation is expected to find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RedisDefect {
+    /// The server runs requests after their use-by time.
+    RunsLateRequests,
+    /// Deadlines count from the reply instead of the request. A quorum takes its own time, and is not affected.
+    CountsFromTheAnswer,
+    /// Refusals omit the holder's remaining time.
+    OmitsTimeLeft,
+    /// The server takes its tokens from its clock alone.
+    ForgetsTokens,
+}
+
+impl RedisModel {
+    /// One empty server, which is node 0 of the network.
+    pub fn new(network: &Network) -> Self {
+        Self {
+            servers: vec![ModelServer::new(network, 0)],
+            is_quorum: false,
+        }
+    }
+
+    /// A quorum of empty servers, which are the first nodes of the network. They have been up for a day.
+    pub fn quorum(network: &Network, nodes: usize) -> Self {
+        Self {
+            servers: (0..nodes).map(|node| ModelServer::new(network, node)).collect(),
+            is_quorum: true,
+        }
+    }
+
+    /// The servers, by their number.
+    pub fn servers(&self) -> &[ModelServer] {
+        &self.servers
+    }
+
+    /// Plants a defect in all servers and keepers.
+    pub fn plant(&self, defect: RedisDefect) {
+        for server in &self.servers {
+            lock(&server.0.defects).push(defect);
+        }
+    }
+
+    /// Creates a keeper in the process of `link`. It has sent nothing yet.
+    pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
+        self.keeper_with(link, builder, ModelOptions::default())
+    }
+
+    /// Creates a keeper that has connected and written its process record, as [`KeeperBuilder::connect`] does.
+    ///
+    /// # Errors
+    /// If no majority of a quorum replies.
+    pub async fn connect(&self, link: &Link, builder: KeeperBuilder, options: ModelOptions) -> Result<Keeper, Error> {
+        self.keeper_with(link, builder, options).connected().await
+    }
+
+    /// Like [`keeper`](Self::keeper), with other options.
+    pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: ModelOptions) -> Keeper {
+        let heartbeat = builder.heartbeat_period().unwrap_or(Duration::from_secs(1));
+        link.keeper(builder, options.response_limit, |clock, process, runtime| {
+            let engine = |server: &ModelServer| {
+                let signals = subscriptions::table(link, server, heartbeat, options.response_limit, &runtime);
+                Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))
+            };
+            if !self.is_quorum {
+                return engine(&self.servers[0]);
+            }
+            let node = |server: &ModelServer| QuorumNode {
+                engine: engine(server),
+                name: format!("node {}", server.node()),
+            };
+            let nodes = self.servers.iter().map(node).collect();
+            QuorumEngine::of_nodes(nodes, options.quarantine.unwrap_or_default(), clock, runtime)
+        })
+    }
+}

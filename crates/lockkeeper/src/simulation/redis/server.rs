@@ -1,0 +1,206 @@
+//! One server of the model: its keys, its clock, its subscribers and its process records.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::RedisDefect;
+use super::subscriptions::Subscriber;
+use crate::backend::recipes::store::keyspace::Keyspace;
+use crate::backend::recipes::store::{Now, Store};
+use crate::base::clock::Moment;
+use crate::base::lock;
+use crate::base::process::{Process, ProcessId};
+use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, SignalTable, Subscription};
+use crate::simulation::network::{Link, Network};
+
+/// The server's time when the network is created. It is fixed, so that a run repeats its tokens.
+const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+
+/// How long the server has been up when the network is created.
+const FIRST_UPTIME: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// One Redis server of the model. Clones are the same server.
+///
+/// Its methods act at once, like a client without latency or faults.
+#[derive(Clone)]
+pub struct ModelServer(pub(super) Arc<Shared>);
+
+pub(super) struct Shared {
+    node: usize,
+    network: Network,
+    state: Mutex<ServerState>,
+    /// Counts the subscribers of each channel for the steps. Nothing is delivered through it.
+    counted: Arc<SignalTable>,
+    pub(super) defects: Mutex<Vec<RedisDefect>>,
+}
+
+pub(super) struct ServerState {
+    pub(super) keyspace: Keyspace,
+    /// The server's time minus the network's.
+    pub(super) epoch: Duration,
+    /// How often the server was restarted, and when that last happened.
+    pub(super) restarts: (u64, Option<Duration>),
+    /// The subscribers of each channel, by the number of their link.
+    pub(super) subscribers: BTreeMap<Arc<str>, BTreeMap<usize, (Arc<Subscriber>, Subscription)>>,
+    pub(super) clients: Vec<Client>,
+}
+
+/// A keeper, as the server knows it.
+pub(super) struct Client {
+    id: ProcessId,
+    link: Link,
+    /// When its process record expires.
+    pub(super) recorded_until: Duration,
+    /// Each keeper has its own channel, because one channel would wake its receivers in random order.
+    pub(super) failovers: watch::Sender<u64>,
+}
+
+impl Client {
+    fn process(&self) -> Process {
+        let number = self.link.number();
+        Process::new(&format!("host-{number}"), u32::try_from(number).unwrap_or(0), "model")
+    }
+}
+
+impl ModelServer {
+    pub(super) fn new(network: &Network, node: usize) -> Self {
+        Self(Arc::new(Shared {
+            node,
+            network: network.clone(),
+            state: Mutex::new(ServerState {
+                keyspace: Keyspace::default(),
+                epoch: EPOCH,
+                restarts: (0, None),
+                subscribers: BTreeMap::new(),
+                clients: Vec::new(),
+            }),
+            counted: Arc::new(SignalTable::new(drop)),
+            defects: Mutex::default(),
+        }))
+    }
+
+    /// The server's number in the network.
+    pub fn node(&self) -> usize {
+        self.0.node
+    }
+
+    pub(super) fn network(&self) -> &Network {
+        &self.0.network
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, ServerState> {
+        lock(&self.0.state)
+    }
+
+    pub(super) fn has(&self, defect: RedisDefect) -> bool {
+        lock(&self.0.defects).contains(&defect)
+    }
+
+    /// The time on the server's clock. As in Redis, keys expire by this clock.
+    pub(super) fn now(&self) -> Now {
+        let time = self.state().epoch + self.network().now();
+        Now {
+            at: Moment::from_nanos(0).plus(time),
+            server_time: micros(time),
+        }
+    }
+
+    /// Runs `work` on the keys, and sends the messages that it has published.
+    pub(super) fn with_store<T>(&self, work: impl FnOnce(&mut Store<'_>) -> T) -> T {
+        let now = self.now();
+        let mut state = self.state();
+        let mut store = Store::new(&mut state.keyspace, now, &self.0.counted, true);
+        let output = work(&mut store);
+        let mut deliveries = Vec::new();
+        for (channel, message) in store.outbox {
+            let subscribers = state.subscribers.get(channel.as_str()).into_iter().flatten();
+            deliveries.extend(subscribers.map(|(_, (subscriber, _))| (Arc::clone(subscriber), message.clone())));
+        }
+        drop(state);
+        for (subscriber, message) in deliveries {
+            subscriber.send(self.node(), message);
+        }
+        output
+    }
+
+    /// The number of the server's run, which changes with each restart.
+    pub(super) fn run(&self) -> u64 {
+        self.state().restarts.0
+    }
+
+    /// The server's part of the reply to `INFO`.
+    pub(super) fn info(&self) -> String {
+        let ((run, restarted), now) = (self.state().restarts, self.network().now());
+        let uptime = restarted.map_or(FIRST_UPTIME + now, |at| now - at).as_secs();
+        format!("run_id:{}-{run}\r\nuptime_in_seconds:{uptime}\r\n", self.node())
+    }
+
+    pub(super) fn subscribe(&self, subscriber: Arc<Subscriber>) {
+        let (channel, link) = subscriber.key();
+        let counted = self.0.counted.subscribe(&channel);
+        let mut state = self.state();
+        let subscribers = state.subscribers.entry(channel).or_default();
+        subscribers.insert(link, (subscriber, counted));
+    }
+
+    /// Removes a subscriber, unless a later one of the same process has replaced it.
+    pub(super) fn unsubscribe(&self, subscriber: &Arc<Subscriber>) {
+        let (channel, link) = subscriber.key();
+        let mut state = self.state();
+        if let Some(subscribers) = state.subscribers.get_mut(&channel) {
+            subscribers.retain(|number, (known, _)| *number != link || !Arc::ptr_eq(known, subscriber));
+            if subscribers.is_empty() {
+                state.subscribers.remove(&channel);
+            }
+        }
+    }
+
+    /// Adds a keeper, and returns the count of the failovers that it learns of.
+    pub(super) fn add_client(&self, id: ProcessId, link: &Link) -> watch::Receiver<u64> {
+        let (failovers, count) = watch::channel(0);
+        self.state().clients.push(Client {
+            id,
+            link: link.clone(),
+            recorded_until: Duration::ZERO,
+            failovers,
+        });
+        count
+    }
+
+    /// Serves a request about processes from the keeper `sender`.
+    pub(super) fn processes(&self, sender: ProcessId, request: ProcessRequest) -> ProcessList {
+        let now = self.network().now();
+        let mut list = ProcessList::default();
+        for client in &mut self.state().clients {
+            let is_listed = match request {
+                ProcessRequest::Record(ttl) if client.id == sender => {
+                    client.recorded_until = now + ttl;
+                    false
+                }
+                ProcessRequest::Record(_) => false,
+                ProcessRequest::Read(id) => client.id == id && now < client.recorded_until,
+                ProcessRequest::ListConnected => !client.link.is_crashed() && !client.failovers.is_closed(),
+            };
+            if is_listed {
+                let (process, is_listable) = (client.process(), true);
+                list.records.insert(client.id, ProcessRecord { process, is_listable });
+            }
+        }
+        list.is_complete = matches!(request, ProcessRequest::ListConnected);
+        list
+    }
+}
+
+impl fmt::Debug for ModelServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ModelServer").field(&self.node()).finish()
+    }
+}
+
+pub(super) fn micros(span: Duration) -> u64 {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,113 @@
+//! How a step appears on the network, and how the server runs it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::RedisDefect;
+use super::server::ModelServer;
+use crate::backend::embedded::dispatch;
+use crate::backend::recipes::keys::CLOCK_KEY;
+use crate::engine::{
+    Acquired, Action, Cause, ForceRelease, InFlightRequests, Inspect, READER, Reply, Step, StepError, Target, WRITER,
+};
+use crate::simulation::network::{Call, CallKind};
+
+/// A reply, and when its step ran.
+pub(super) struct Served {
+    pub(super) reply: Reply,
+    /// On the server's clock, in microseconds.
+    pub(super) stamp: u64,
+    /// On the network's clock.
+    pub(super) at: Duration,
+}
+
+/// Describes a step. The detail is the kind of object, and for a conversion or an operation also what it does.
+pub(super) fn describe(step: &Step, node: usize) -> Call {
+    let of = |kind, target: &Target| Call {
+        names: Vec::from_iter(target.parts().iter().map(|part| part.name.as_str().to_owned())),
+        detail: match target.spec {
+            spec if spec == &READER => "reader".to_owned(),
+            spec if spec == &WRITER => "writer".to_owned(),
+            spec => spec.to_string(),
+        },
+        ..Call::new(kind, node)
+    };
+    match step {
+        Step::Acquire(step) => {
+            let mut call = of(CallKind::Acquire, &step.target);
+            call.owners.push(step.owner.as_str().to_owned());
+            call.lease = Some(Duration::from_millis(step.lease));
+            if step.from.is_some() {
+                let is_upgrade = step.target.spec == &WRITER;
+                call.detail += if is_upgrade { " upgrade" } else { " downgrade" };
+            }
+            call
+        }
+        Step::Renew(entries) => {
+            let mut call = Call::new(CallKind::Renew, node);
+            for entry in entries {
+                let one = of(CallKind::Renew, &entry.target);
+                call.names.extend(one.names);
+                call.owners.push(entry.owner.as_str().to_owned());
+                call.detail = one.detail;
+                call.lease = call.lease.max(Some(Duration::from_millis(entry.lease)));
+            }
+            call
+        }
+        Step::Release(step) => Call {
+            owners: vec![step.owner.as_str().to_owned()],
+            ..of(CallKind::Release, &step.target)
+        },
+        Step::ForceRelease(ForceRelease(target)) => of(CallKind::ForceRelease, target),
+        Step::Operate(step) => {
+            let is_raise = matches!(step.action, Action::RaiseToken(_));
+            let kind = if is_raise {
+                CallKind::RaiseToken
+            } else {
+                CallKind::Operate
+            };
+            let call = of(kind, &step.target);
+            Call {
+                owners: vec![step.idempotency_key.as_str().to_owned()],
+                detail: format!("{} {:?}", call.detail, step.action),
+                ..call
+            }
+        }
+        Step::Inspect(Inspect(name)) => Call {
+            names: vec![name.as_str().to_owned()],
+            ..Call::new(CallKind::Inspect, node)
+        },
+    }
+}
+
+/// Takes the client's records of in-flight requests out of a step, because the server must not update them.
+pub(super) fn detach(step: &mut Step) -> Vec<Arc<InFlightRequests>> {
+    let take = |requests: &mut Arc<InFlightRequests>| std::mem::replace(requests, Arc::new(InFlightRequests::new()));
+    match step {
+        Step::Acquire(step) => vec![take(&mut step.requests)],
+        Step::Renew(entries) => entries.iter_mut().map(|entry| take(&mut entry.requests)).collect(),
+        Step::Operate(step) => vec![take(&mut step.requests)],
+        Step::Release(_) | Step::ForceRelease(_) | Step::Inspect(_) => Vec::new(),
+    }
+}
+
+impl ModelServer {
+    /// Runs a step. `use_by` is on the network's clock, so it is exact whatever the server's clock does.
+    pub(super) fn serve(&self, step: Step, use_by: Option<Duration>) -> Result<Served, StepError> {
+        let at = self.network().now();
+        if use_by.is_some_and(|use_by| at > use_by) && !self.has(RedisDefect::RunsLateRequests) {
+            return Err(StepError::none(Cause::Late));
+        }
+        if self.has(RedisDefect::ForgetsTokens) {
+            self.remove(CLOCK_KEY);
+        }
+        let stamp = self.now().server_time;
+        let mut reply = self.with_store(|store| dispatch(step, store))?;
+        if let Reply::Acquired(Acquired::Busy(busy)) = &mut reply
+            && self.has(RedisDefect::OmitsTimeLeft)
+        {
+            (busy.time_left, busy.retry_after) = (None, None);
+        }
+        Ok(Served { reply, stamp, at })
+    }
+}

@@ -1,0 +1,145 @@
+//! The simulated network and the model of Redis do what the other tests rely on.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Fault, Matcher, ModelOptions};
+use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, soon, timed};
+
+/// The events of one acquire under a fault, each with its time.
+async fn events_under(fault: Fault) -> String {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    bed.network.choose(move |call| (call.number == 0).then_some(fault));
+    let locked = locking(&client.mutex("a"));
+    sleep(secs(1)).await;
+    drop(locked);
+    let events = bed.network.trace().into_iter().filter_map(|line| {
+        let (at, event) = line.split_once(" #0 link 0 node 0 Acquire ")?;
+        (!event.starts_with(['[', 's'])).then(|| format!("{event} {at}"))
+    });
+    events.collect::<Vec<_>>().join(", ")
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_fault_has_its_effect() {
+    for (fault, expected) in [
+        (Fault::Lose, "Lost 0ns"),
+        (Fault::LoseReply, "Ran 1ms, Lost 2ms"),
+        (Fault::DelayRequest(ms(10)), "Ran 11ms, Arrived 12ms"),
+        (Fault::DelayReply(ms(10)), "Ran 1ms, Arrived 12ms"),
+        (Fault::Repeat(ms(10)), "Ran 1ms, Arrived 2ms, Ran 11ms"),
+        (Fault::RefuseConnection, "Failed 0ns"),
+        (Fault::ResetAfterRequest, "Failed 0ns, Ran 1ms"),
+        (Fault::ResetInsteadOfReply, "Ran 1ms, Failed 2ms"),
+        (Fault::Refuse(Refusal::Permission), "Failed 2ms"),
+        (Fault::Partition(ms(10)), "Lost 0ns"),
+        (Fault::Freeze(ms(10)), "Ran 10ms, Arrived 11ms"),
+        (Fault::Crash, "Lost 0ns"),
+    ] {
+        assert_eq!(events_under(fault).await, expected, "{fault:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, other) = (bed.client(), bed.client());
+    let held = client.link.on(acquires("a")).nth(2).hold_requests();
+    for mutex in [other.mutex("a"), client.mutex("b"), client.mutex("a")] {
+        let (unlocked, took) = timed(async { mutex.lock().await?.unlock().await }).await;
+        assert_eq!((unlocked, took), (Ok(Unlocked::Freed), ROUND_TRIP * 2));
+    }
+    let locked = locking(&client.mutex("a"));
+    held.fired().await;
+    sleep(secs(1)).await;
+    assert!(!bed.server().exists("a"));
+    let released = Instant::now();
+    held.release();
+    let (guard, at) = locked.await.unwrap().unwrap();
+    assert_eq!(at - released, ROUND_TRIP);
+    assert_eq!(bed.server().holder("a").as_deref(), Some(guard.owner()));
+    assert_eq!((held.times_fired(), client.traffic("a")), (1, [2, 0, 1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_latency_a_request_takes_no_time() {
+    let bed = Bed::new(Layout::Redisson);
+    bed.network.set_latency(Duration::ZERO);
+    assert_eq!(timed(bed.client().mutex("a").lock()).await.1, Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_after_its_use_by_is_refused() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client_within(ms(100));
+    client.link.on(acquires("a")).delay_requests(ms(100));
+    client.link.on(releases("a")).black_hole();
+    drop(locking(&client.mutex("a")));
+    sleep(secs(1)).await;
+    assert!(!bed.server().exists("a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, other) = (bed.client(), bed.client());
+    let _theirs = other.mutex("theirs").lock().await.unwrap();
+    let guard = client.mutex("own").lock().await.unwrap();
+    drop(locking(&client.mutex("theirs")));
+    bed.somebody_listens("theirs").await;
+    client.link.crash();
+    bed.network.clear_log();
+    drop(guard);
+    sleep(secs(20)).await;
+    assert_eq!((client.link.log(), bed.server().channels()), (vec![], vec![]));
+    assert!(bed.server().exists("own"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_subscribes_again_after_a_partition() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, other) = (bed.client(), bed.client());
+    let guard = other.mutex("a").lock().await.unwrap();
+    let waiting = locking(&client.mutex("a"));
+    bed.somebody_listens("a").await;
+    client.link.partition_for(secs(3));
+    sleep(secs(7)).await;
+    let unlocked = Instant::now();
+    guard.unlock().await.unwrap();
+    let (_guard, at) = waiting.await.unwrap().unwrap();
+    assert_eq!(at - unlocked, ROUND_TRIP);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_expire_by_the_clock_of_the_server() {
+    let server = Bed::new(Layout::Plain).server().clone();
+    server.set_text("short", "", Some(secs(1)));
+    server.set_text("long", "", Some(secs(10)));
+    server.step_clock_forward(secs(2));
+    server.step_clock_back(secs(5));
+    assert_eq!((server.ttl("short"), server.ttl("long")), (None, Some(secs(13))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
+    let bed = Bed::quorum(3, Layout::Redisson);
+    let options = ModelOptions {
+        quarantine: Some(secs(60)),
+        ..ModelOptions::default()
+    };
+    let client = bed.client_with(Keeper::builder(), options);
+    let mutex = client.mutex("a").lease(Lease::fixed(secs(5)));
+    bed.network.stop(0);
+    let guard = soon("a majority", mutex.lock()).await.unwrap();
+    assert_eq!(bed.count("a"), 2);
+    guard.unlock().await.unwrap();
+    bed.node(1).restart();
+    let refused = mutex.try_lock().await;
+    assert!(matches!(refused, Err(Error::NoQuorum { .. })), "{refused:?}");
+    sleep(secs(60)).await;
+    drop(mutex.try_lock().await.unwrap());
+    assert_eq!(client.link.count(&Matcher::kind(CallKind::Connect).on_node(1)), 2);
+}
