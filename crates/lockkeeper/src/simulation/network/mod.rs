@@ -72,13 +72,13 @@ enum Outage {
     Isolated,
 }
 
-/// The virtual time since the network was created.
+/// Virtual time, from the creation of the network. Like the time since boot, its reading is never zero.
 #[derive(Debug)]
 struct VirtualClock(Instant);
 
 impl Clock for VirtualClock {
     fn now(&self) -> Duration {
-        self.0.elapsed()
+        self.0.elapsed() + Duration::from_secs(1)
     }
 }
 
@@ -123,10 +123,10 @@ impl Network {
 
     /// The virtual time since the network was created.
     pub fn now(&self) -> Duration {
-        self.0.clock.now()
+        self.0.clock.0.elapsed()
     }
 
-    /// The clock of [`now`](Self::now).
+    /// A deadline clock that follows virtual time.
     pub(crate) fn clock(&self) -> Arc<dyn Clock> {
         self.0.clock.clone()
     }

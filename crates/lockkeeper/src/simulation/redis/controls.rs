@@ -169,7 +169,7 @@ impl ModelServer {
         }
     }
 
-    /// Tells every keeper of a failover, as the sentinels would. The data stays as it is.
+    /// Reports a failover to the keepers that [have sentinels](super::ModelOptions::has_sentinels). The data stays.
     pub fn announce_failover(&self) {
         for client in &self.state().clients {
             client.failovers.send_modify(|count| *count += 1);

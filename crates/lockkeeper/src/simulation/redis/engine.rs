@@ -212,7 +212,7 @@ impl Engine for ModelEngine {
     }
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.failovers.clone())
+        self.options.has_sentinels.then(|| self.failovers.clone())
     }
 
     fn round_trips(&self) -> u64 {

@@ -37,6 +37,8 @@ pub struct ModelOptions {
     pub quarantine: Option<Duration>,
     /// Whether one server hands a mutex off to other processes. With confirming replicas it does not.
     pub hands_off: bool,
+    /// Whether the keeper learns of [failovers](ModelServer::announce_failover), as it does behind sentinels.
+    pub has_sentinels: bool,
 }
 
 impl Default for ModelOptions {
@@ -45,6 +47,7 @@ impl Default for ModelOptions {
             response_limit: Duration::from_secs(2),
             quarantine: None,
             hands_off: true,
+            has_sentinels: false,
         }
     }
 }
