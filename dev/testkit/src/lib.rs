@@ -6,6 +6,7 @@
 //!
 //! | module | for |
 //! |---|---|
+//! | [`lanes`] | the test runner, with its table of cases and lanes |
 //! | [`server`] | start, kill, freeze, restart and inspect a Redis or Valkey server |
 //! | [`replicated`] | a master with replicas and sentinels: fail over, cut replication, find the master |
 //! | [`cluster`] | start, kill, freeze and inspect a cluster of masters and replicas |
@@ -37,6 +38,7 @@ pub mod cluster;
 pub mod ensemble;
 pub mod history;
 pub mod independent;
+pub mod lanes;
 pub mod managed;
 pub mod port;
 pub mod postgres;
@@ -62,6 +64,7 @@ pub use cluster::RedisCluster;
 pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};
 pub use independent::independent_masters;
 pub use invalid::assert_invalid;
+pub use lockkeeper_testkit_macros::test;
 pub use managed::{ManagedRedis, Restriction};
 pub use port::free_address;
 pub use postgres::{PgBouncer, PostgresBuilder, PostgresServer, Replication, SqlClient, SqlError};

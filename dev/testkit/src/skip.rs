@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// Returns `is_installed`. If it is false, prints a notice, once for each `what`, that bypasses output capture.
+/// Returns `is_installed`. If it is false, reports the test as skipped, and prints a notice once for each `what`.
 ///
 /// # Panics
 ///
@@ -19,6 +19,7 @@ pub fn is_available(what: &str, is_installed: bool) -> bool {
             !env::var("CI").is_ok_and(|value| value == "true"),
             "{what} is missing, and CI=true allows no skipping: install it, as .ci/stores does"
         );
+        crate::lanes::skip(format!("{what} is missing"));
         if NAMED
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

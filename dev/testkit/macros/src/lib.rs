@@ -6,7 +6,7 @@ use syn::punctuated::Punctuated;
 use syn::{Error, Ident, ItemFn, Meta, Token, parse_macro_input};
 
 const USAGE: &str = "expected a lane (model, wire, stores, timed or long), `LANE = values`, `on = table`, \
-                     `paused` or `multi_thread`";
+                     `worker`, `paused` or `multi_thread`";
 
 /// Adds a function's rows to the table of tests.
 #[proc_macro_attribute]
@@ -38,6 +38,10 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
     };
     let (alone, with_value) = (call(quote!()), call(quote!(value.into())));
 
+    let path = quote!(concat!(module_path!(), "::", stringify!(#name)));
+    if is_set("worker") {
+        return Ok(quote!(#lanes::submit!(#lanes::Worker { path: #path, body: || #alone });));
+    }
     let mut rows = Vec::new();
     for argument in arguments {
         let word = argument.path().require_ident()?.to_string();
@@ -67,8 +71,7 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
     Ok(quote! {
         #lanes::submit! {
             #lanes::Case {
-                path: concat!(module_path!(), "::", stringify!(#name)),
-                file: file!(),
+                path: #path,
                 add_rows: |rows| { #(#rows)* },
             }
         }

@@ -1,0 +1,124 @@
+//! The table of the conformance cases: on which stages each runs, and in which lane.
+
+use lockkeeper::Layout;
+use lockkeeper_testkit::lanes::{Lane, Row, label};
+
+use super::capability::Capability;
+use super::case::{self, Body};
+use crate::fixture::deployment::Topology;
+
+/// How widely a case runs on real servers. Every case also runs on the models.
+#[derive(Clone, Copy)]
+enum Reach {
+    Core,
+    Usual,
+    Timed,
+    VirtualTime,
+    Load,
+}
+
+/// The argument of `#[test(on = ..)]`. A case takes a [`Stage`](super::Stage), or a pair of threads if it is not async.
+#[derive(Clone, Copy)]
+pub(crate) struct Stages {
+    /// The needs of all cases in a file, and those of one case.
+    needs: [&'static [Capability]; 2],
+    layouts: &'static [Layout],
+    reach: Reach,
+}
+
+impl Stages {
+    /// For objects that have one layout.
+    pub(crate) const ONE_LAYOUT: Self = Self {
+        needs: [&[], &[]],
+        layouts: &[Layout::Redisson],
+        reach: Reach::Usual,
+    };
+
+    pub(crate) const BOTH_LAYOUTS: Self = Self {
+        layouts: &[Layout::Redisson, Layout::Plain],
+        ..Self::ONE_LAYOUT
+    };
+
+    /// The case is skipped on a stage that lacks one of these.
+    pub(crate) const fn needing(self, needs: &'static [Capability]) -> Self {
+        assert!(self.needs[1].is_empty());
+        Self {
+            needs: [needs, self.needs[0]],
+            ..self
+        }
+    }
+
+    /// One of the few cases that together use every request of every store.
+    pub(crate) const fn core(self) -> Self {
+        self.with(Reach::Core)
+    }
+
+    /// One of the few cases that check a real expiry or renewal on each store.
+    pub(crate) const fn timed(self) -> Self {
+        self.with(Reach::Timed)
+    }
+
+    /// A case about time, which only the models can check exactly.
+    pub(crate) const fn in_virtual_time(self) -> Self {
+        self.with(Reach::VirtualTime)
+    }
+
+    /// A case with thousands of callers or names.
+    pub(crate) const fn load(self) -> Self {
+        self.with(Reach::Load)
+    }
+
+    const fn with(self, reach: Reach) -> Self {
+        Self { reach, ..self }
+    }
+
+    /// The lane of the case on a topology, if it runs there.
+    fn lane(self, topology: Topology, layout: Layout) -> Option<Lane> {
+        use Lane::{Long, Stores, Timed, Wire};
+        use Topology::*;
+
+        // One column for each of: core, usual, timed, load.
+        let [core, usual, timed, load] = match (topology, layout) {
+            (Single, Layout::Redisson) => [Some(Wire), Some(Wire), Some(Timed), Some(Long)],
+            (Single, _) => [Some(Wire), Some(Long), Some(Timed), None],
+            (Etcd | ZooKeeper | Postgres, Layout::Redisson) => [Some(Wire), Some(Stores), Some(Timed), Some(Long)],
+            (PgBouncer, Layout::Redisson) => [Some(Wire), Some(Long), Some(Long), None],
+            (Tls | Sentinel | Replicas | Cluster | Quorum | Managed(_), Layout::Redisson) => {
+                [Some(Stores), Some(Long), Some(Long), None]
+            }
+            (Unix | TlsCluster | EtcdThree | ZooKeeperThree, Layout::Redisson) => [Some(Long), Some(Long), None, None],
+            _ if topology.lacks().contains(&Capability::PlainLayout) => [None; 4],
+            _ => [Some(Long), None, None, None],
+        };
+        match self.reach {
+            Reach::Core => core,
+            Reach::Usual => usual,
+            Reach::Timed => timed,
+            Reach::Load => load,
+            Reach::VirtualTime => None,
+        }
+    }
+
+    pub(crate) fn rows<Style>(self, case: impl Body<Style> + Copy + Send + Sync + 'static) -> Vec<Row> {
+        self.rows_of(std::sync::Arc::new(move |setting| case.run(setting)))
+    }
+
+    fn rows_of(self, body: case::SharedBody) -> Vec<Row> {
+        let mut rows = Vec::new();
+        for &layout in self.layouts {
+            let real = Topology::ALL.map(|topology| (Some(topology), self.lane(topology, layout)));
+            for (topology, lane) in [(None, Some(Lane::Model))].into_iter().chain(real) {
+                let Some(lane) = lane else { continue };
+                let mut name = topology.map_or_else(|| "embedded".to_owned(), Topology::name);
+                if layout != Layout::Redisson {
+                    name = format!("{name}_{}", label(&layout));
+                }
+                let body = body.clone();
+                rows.push(Row::new(lane, name, move || {
+                    case::run(topology, layout, &self.needs, &*body);
+                }));
+            }
+        }
+        rows
+    }
+}

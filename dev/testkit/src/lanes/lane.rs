@@ -1,0 +1,51 @@
+//! The five lanes, and how the tests of each are run.
+
+use std::fmt;
+use std::num::NonZero;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+/// A group of tests that need the same things and run at the same occasions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Needs no server. Time is tested here, in virtual time.
+    Model,
+    /// The most telling tests on real servers. None depends on how long anything takes.
+    Wire,
+    /// Like [`Wire`](Self::Wire), for the other cases and deployments.
+    Stores,
+    /// Needs a real clock, and so a machine that does nothing else.
+    Timed,
+    /// Load, chaos, browsers, and every case on every deployment.
+    Long,
+}
+
+impl Lane {
+    pub(super) const ALL: [Self; 5] = [Self::Model, Self::Wire, Self::Stores, Self::Timed, Self::Long];
+
+    /// How many tests run at once.
+    pub(super) fn width(self) -> usize {
+        let per_core = match self {
+            Self::Model => 2,
+            // These wait for a server more than they compute.
+            Self::Wire | Self::Stores => 3,
+            Self::Timed | Self::Long => 1,
+        };
+        per_core * available_parallelism().map_or(1, NonZero::get)
+    }
+
+    /// The real time after which a test counts as hung. Long runs bound themselves, because variables lengthen them.
+    pub(super) const fn watchdog(self) -> Duration {
+        match self {
+            Self::Wire | Self::Stores | Self::Timed => Duration::from_secs(120),
+            Self::Model => Duration::from_secs(300),
+            Self::Long => Duration::MAX,
+        }
+    }
+}
+
+impl fmt::Display for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&super::label(self))
+    }
+}

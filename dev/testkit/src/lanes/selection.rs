@@ -1,0 +1,89 @@
+//! Builds the table, and chooses the rows to run.
+
+use std::env;
+
+use libtest_mimic::Arguments;
+
+use super::{Case, Lane, Row};
+
+/// The options of `libtest-mimic` whose value may be the next word.
+const OPTIONS_WITH_VALUES: [&str; 6] = ["--test-threads", "--logfile", "--skip", "--color", "--format", "-Z"];
+
+/// A path without the name of its crate.
+pub(super) fn below_root(path: &str) -> &str {
+    path.split_once("::").map_or(path, |(_, rest)| rest)
+}
+
+/// All rows of this program with their names, by lane and then by name.
+pub(super) fn table() -> Vec<(String, Row)> {
+    let mut table = Vec::new();
+    for case in inventory::iter::<Case> {
+        let (path, mut rows) = (below_root(case.path), Vec::new());
+        (case.add_rows)(&mut rows);
+        assert!(!rows.is_empty(), "{path} is in no lane");
+        table.extend(rows.into_iter().map(|row| match row.label.as_str() {
+            "" => (path.to_owned(), row),
+            label => (format!("{path}::{label}"), row),
+        }));
+    }
+    table.sort_by(|one, other| one.0.cmp(&other.0));
+    if let Some(pair) = table.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        panic!("{} is in the table twice", pair[0].0);
+    }
+    table.sort_by_key(|(_, row)| row.lane);
+    table
+}
+
+/// What the command line and the environment ask for.
+pub(super) struct Selection {
+    pub(super) arguments: Arguments,
+    /// `libtest-mimic` takes only one filter.
+    filters: Vec<String>,
+    pub(super) lanes: Vec<Lane>,
+    /// The index of the slice of [`Lane::Long`], and the number of slices.
+    pub(super) slice: (usize, usize),
+}
+
+impl Selection {
+    pub(super) fn read() -> Result<Self, String> {
+        let (mut options, mut filters) = (Vec::<String>::new(), Vec::new());
+        for word in env::args() {
+            let is_expected = (options.last()).is_none_or(|last| OPTIONS_WITH_VALUES.contains(&last.as_str()));
+            if is_expected || word.starts_with('-') {
+                options.push(word);
+            } else {
+                filters.push(word);
+            }
+        }
+        Ok(Self {
+            arguments: Arguments::from_iter(options),
+            filters,
+            lanes: lanes(&env::var("LOCKKEEPER_LANES").unwrap_or_else(|_| "model".to_owned()))?,
+            slice: slice(&env::var("LOCKKEEPER_SLICE").unwrap_or_else(|_| "1/1".to_owned()))?,
+        })
+    }
+
+    pub(super) fn matches(&self, name: &str) -> bool {
+        let matches = |filter: &String| name == filter || !self.arguments.exact && name.contains(filter);
+        (self.filters.is_empty() || self.filters.iter().any(matches)) && !self.arguments.skip.iter().any(matches)
+    }
+}
+
+fn lanes(list: &str) -> Result<Vec<Lane>, String> {
+    if list == "all" {
+        return Ok(Lane::ALL.to_vec());
+    }
+    let lane = |word: &str| {
+        let known = Lane::ALL.into_iter().find(|lane| lane.to_string() == word);
+        known.ok_or_else(|| format!("there is no lane {word:?}: use model, wire, stores, timed, long or all"))
+    };
+    list.split(',').map(lane).collect()
+}
+
+fn slice(text: &str) -> Result<(usize, usize), String> {
+    let numbers = text.split_once('/').map(|(one, all)| (one.parse(), all.parse()));
+    match numbers {
+        Some((Ok(one), Ok(all))) if (1..=all).contains(&one) => Ok((one - 1, all)),
+        _ => Err(format!("LOCKKEEPER_SLICE is {text:?}: use 2/6 for the second of six")),
+    }
+}
