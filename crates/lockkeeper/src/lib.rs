@@ -87,10 +87,12 @@
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.
 
-// The unit tests need the test kit, which is not published. Outside the repository, their build is empty.
-#![cfg_attr(test, cfg(repository))]
 // Shared modules have items that only Redis uses, such as the constants of its scripts. The default build checks them.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
+
+#[cfg(all(test, repository))]
+#[macro_use]
+extern crate lockkeeper_testkit;
 
 pub mod guide;
 pub mod postgres;
@@ -123,3 +125,9 @@ pub use keeper::{CloseReport, Keeper, KeeperBuilder, ManualClock, Scan, Stats};
 pub use object::*;
 pub use service::hold::{HoldState, Unlocked};
 pub use service::waiting::Polling;
+
+// The unit tests need the test kit, which is not published. Outside the repository there are none.
+#[cfg(all(test, repository))]
+use lockkeeper_testkit::lanes::main;
+#[cfg(all(test, not(repository)))]
+fn main() {}

@@ -2,6 +2,9 @@
 //!
 //! This is a separate binary with one test, because it installs the global log subscriber.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 #[path = "suite/fixture/events.rs"]
 mod events;
 
@@ -89,7 +92,7 @@ fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
         .block_on(work())
 }
 
-#[test]
+#[test(wire)]
 fn owner_ids_and_control_characters_never_reach_a_log() {
     let lines = Lines::default();
     let subscriber = tracing_subscriber::fmt()
@@ -128,3 +131,5 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
         "a forged line in:\n{text}"
     );
 }
+
+use lockkeeper_testkit::lanes::main;

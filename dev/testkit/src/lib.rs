@@ -54,6 +54,7 @@ pub mod wait;
 
 mod invalid;
 mod resp;
+mod session_store;
 mod signal;
 mod url;
 mod watchdog;
@@ -73,6 +74,7 @@ pub use proxy::{Matcher, Proxy, Rule};
 pub use relay::Relay;
 pub use replicated::ReplicatedGroup;
 pub use server::{RedisServer, ServerBuilder, ServerVersion};
+pub use session_store::SessionStore;
 pub use skip::Need;
 pub use url::with_parameters;
 pub use wait::wait_until;

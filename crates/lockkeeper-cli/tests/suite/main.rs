@@ -1,5 +1,8 @@
 //! Tests that run the `lockkeeper` executable. They share one binary, because each test binary is linked separately.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 mod commands;
 #[cfg(all(feature = "console", feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod consensus;
@@ -7,3 +10,5 @@ mod consensus;
 mod console;
 mod operations;
 mod program;
+
+use lockkeeper_testkit::lanes::main;

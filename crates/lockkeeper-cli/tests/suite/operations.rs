@@ -30,7 +30,7 @@ fn text(output: &Output) -> String {
     )
 }
 
-#[test]
+#[test(wire)]
 fn doctor_reports_guarantee_findings_and_exit_code() {
     let weak = RedisServer::start();
     let output = run(&weak.url(), &["doctor"]);
@@ -61,7 +61,7 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
     assert_eq!(code(&run("redis://cache.example?require-auth=true", &["doctor"])), 64);
 }
 
-#[test]
+#[test(wire)]
 fn doctor_checks_a_quorum_and_each_of_its_nodes() {
     let servers: Vec<_> = (0..3).map(|_| RedisServer::start()).collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
@@ -91,7 +91,7 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
 }
 
 /// Each node of the quorum has its own user, as the guide describes.
-#[test]
+#[test(wire)]
 fn each_node_of_a_quorum_may_have_its_own_password() {
     let users = ["one", "two", "three"].map(|user| {
         let rules = format!("on >{user}-hunter2 ~* &* +@all");
@@ -117,7 +117,7 @@ fn each_node_of_a_quorum_may_have_its_own_password() {
     assert!(!text(&output).contains("hunter2"), "{output:?}");
 }
 
-#[test]
+#[test(wire)]
 fn an_administrator_loads_the_scripts_for_a_user_who_may_not() {
     let server = RedisServer::builder()
         .user("app", "on >hunter2 ~* &* +@all -eval -script")
@@ -148,7 +148,7 @@ fn an_administrator_loads_the_scripts_for_a_user_who_may_not() {
     assert!(json[0]["text"].as_str().unwrap().contains("redis.call"));
 }
 
-#[test]
+#[test(wire)]
 fn a_command_runs_under_a_lock_over_tls() {
     let builder = RedisServer::builder();
     if !builder.can_speak_tls() {

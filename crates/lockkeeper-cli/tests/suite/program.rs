@@ -16,7 +16,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("text")
 }
 
-#[test]
+#[test(wire)]
 fn bad_usage_is_64_on_standard_error() {
     for words in [
         &[][..],
@@ -31,7 +31,7 @@ fn bad_usage_is_64_on_standard_error() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn help_and_version_are_0_on_standard_output() {
     for words in [&["--help"][..], &["run", "--help"], &["--version"]] {
         let output = lockkeeper(words);
@@ -40,7 +40,7 @@ fn help_and_version_are_0_on_standard_output() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn help_explains_the_exit_codes_and_the_environment() {
     let help = text(&lockkeeper(&["run", "--help"]).stdout);
     for part in [
@@ -55,7 +55,7 @@ fn help_explains_the_exit_codes_and_the_environment() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn neither_colour_nor_password_is_printed_into_a_pipe() {
     for words in [&["--help"][..], &["run", "--help"], &["fly"], &["show"], &["man"]] {
         let output = lockkeeper(words);
@@ -65,7 +65,7 @@ fn neither_colour_nor_password_is_printed_into_a_pipe() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn completions_know_the_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = lockkeeper(&["completions", shell]);
@@ -77,7 +77,7 @@ fn completions_know_the_commands() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn the_manual_page_has_every_command() {
     let output = lockkeeper(&["man"]);
     assert_eq!(output.status.code(), Some(0));
@@ -96,7 +96,7 @@ fn the_manual_page_has_every_command() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn the_schema_is_printed_without_a_server() {
     for (words, name) in [(&["schema"][..], "lockkeeper"), (&["schema", "locks"], "locks")] {
         let output = lockkeeper(words);
@@ -109,7 +109,7 @@ fn the_schema_is_printed_without_a_server() {
     assert!(message.contains("a-z") && !message.contains("canary"), "{message}");
 }
 
-#[test]
+#[test(wire)]
 fn commands_that_need_redis_say_so() {
     for url in [
         "postgres://127.0.0.1:1?password=canary",
@@ -123,7 +123,7 @@ fn commands_that_need_redis_say_so() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn a_store_is_either_unreachable_or_its_feature_is_named() {
     for (store, is_built) in [
         ("postgres", cfg!(feature = "postgres")),

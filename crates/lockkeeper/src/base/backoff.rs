@@ -32,7 +32,7 @@ impl Backoff {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -182,7 +182,7 @@ impl fmt::Debug for Name {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
     use lockkeeper_testkit::assert_invalid;

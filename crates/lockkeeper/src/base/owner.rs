@@ -53,7 +53,7 @@ impl Owner {
     }
 
     /// The reader's id that corresponds to this writer's id.
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     pub(crate) fn reading(&self) -> Self {
         Self(self.0.strip_suffix(WRITER_SUFFIX).unwrap_or(&self.0).into())
     }
@@ -133,7 +133,7 @@ struct ProcessIdentity {
 }
 
 impl OwnerSource {
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     pub(crate) fn new() -> Self {
         Self::of(ProcessId::random())
     }
@@ -212,7 +212,7 @@ fn uuid_version_4(mut bytes: [u8; 16]) -> String {
     text
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -100,7 +100,7 @@ fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::Pattern;
 

@@ -93,7 +93,7 @@ pub(crate) mod seeded {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::seeded::{seed, start_time};
     use super::*;

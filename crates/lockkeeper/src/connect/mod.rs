@@ -9,7 +9,7 @@
 pub(crate) mod credentials;
 mod options;
 mod search;
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 mod tls;
 pub(crate) mod url;
@@ -83,7 +83,7 @@ pub(crate) fn authority(host: &str, port: u16) -> String {
 
 /// Returns the current addresses of a host, in the system's order of preference.
 async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     if let Some(addresses) = tests::addresses_of(host) {
         return Ok(addresses);
     }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use lockkeeper_testkit::{Authority, Ensemble, RedisServer, Relay, Store, needs, wait_until};
+use lockkeeper_testkit::{Authority, Ensemble, RedisServer, Relay, Store, wait_until};
 use tokio::time::timeout;
 
 use crate::{Error, Keeper};
@@ -83,16 +83,15 @@ fn identity(authority: &Authority) -> String {
     format!("tls-cert={certificate}&tls-key={key}")
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn every_address_of_a_redis_server_is_a_candidate() {
     let server = RedisServer::start();
     any_address_will_do("redis://redis.test?connect-limit=20s", "redis.test", server.address()).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn every_address_of_a_store_is_a_candidate() {
     let on = async |store: Store| {
-        needs!(store);
         let (ensemble, host) = (Ensemble::shared(store).await, format!("{}.test", store.scheme()));
         let url = format!("{}://{host}{}?connect-limit=20s", store.scheme(), ensemble.fresh_root());
         any_address_will_do(&url, &host, ensemble.address(0)).await;
@@ -100,7 +99,7 @@ async fn every_address_of_a_store_is_a_candidate() {
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn tls_verifies_the_name_at_every_address_of_a_redis_server() {
     let (builder, authority, host) = (RedisServer::builder(), Authority::new(), "tls.redis.test");
     if builder.can_speak_tls() {
@@ -109,10 +108,9 @@ async fn tls_verifies_the_name_at_every_address_of_a_redis_server() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn tls_verifies_the_name_at_every_address_of_a_store() {
     let on = async |store: Store| {
-        needs!(store);
         let (authority, host) = (Authority::new(), format!("tls.{}.test", store.scheme()));
         let builder = Ensemble::builder(store).tls(&authority.issue(&[&host]), &authority);
         let ensemble = builder.start().await;
@@ -122,9 +120,8 @@ async fn tls_verifies_the_name_at_every_address_of_a_store() {
 }
 
 /// An attempt from an outage may never get a reply. Waiting for its limit would cost a short session its holds.
-#[tokio::test]
+#[test(stores)]
 async fn a_short_session_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
-    needs!(Store::Etcd);
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let (lost, healed) = (ensemble.relay(0), ensemble.relay(0));
     publish("outage.test", &[&lost]);

@@ -185,7 +185,7 @@ impl RenewalRecord {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -45,7 +45,7 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
     format!("{article} {noun}")
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use std::time::Duration;
 

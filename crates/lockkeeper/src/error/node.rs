@@ -105,7 +105,7 @@ pub(super) fn is_quorum_unreachable(nodes: &[(String, NodeOutcome)], needed: usi
     nodes.iter().filter(|(_, outcome)| !outcome.is_silent()).count() < needed
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -22,7 +22,7 @@ chapters! {
     moving security observing
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 
 /// Runs the code in the crate's README as a doctest.

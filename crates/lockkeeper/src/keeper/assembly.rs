@@ -93,7 +93,7 @@ fn keeper_thread() -> Result<Executor, Error> {
     })
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use lockkeeper_testkit::{RedisCluster, RedisServer};
 
@@ -103,7 +103,7 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    #[tokio::test]
+    #[test(wire)]
     async fn the_url_overrides_the_default() {
         let server = RedisServer::start();
         let url = format!("{}?response-limit=700ms&client-name=from%20url", server.url());
@@ -122,7 +122,7 @@ mod tests {
         drop(keeper);
     }
 
-    #[tokio::test]
+    #[test(wire)]
     async fn a_cluster_takes_its_limits_from_its_url() {
         let cluster = RedisCluster::start(1, false).await;
         let keeper = Keeper::connect(&format!("{}?response-limit=700ms", cluster.url()))

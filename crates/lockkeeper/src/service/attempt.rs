@@ -331,7 +331,7 @@ impl Attempt {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
     use crate::backend::embedded::EmbeddedEngine;
@@ -343,7 +343,7 @@ mod tests {
     use crate::object::options::Options;
     use crate::service::executor::Executor;
 
-    #[tokio::test(start_paused = true)]
+    #[test(paused)]
     async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
         let server = Arc::new(EmbeddedEngine::new());
         let executor = Executor::shared(tokio::runtime::Handle::current());

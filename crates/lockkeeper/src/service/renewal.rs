@@ -311,7 +311,7 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
     use crate::backend::embedded::EmbeddedEngine;

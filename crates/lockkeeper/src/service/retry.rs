@@ -120,7 +120,7 @@ pub(super) fn is_long_silence(settings: &Settings, silent_for: Duration) -> bool
     silent_for >= NO_REPLY_AFTER.min(settings.response_limit)
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
     use crate::error::Effect;

@@ -115,7 +115,7 @@ pub(super) async fn confirmation(core: &Core, target: &Target, channel: &Channel
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -46,7 +46,7 @@ fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Ite
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn live_callers_overtake_the_clean_up() {
     for spec in [&MUTEX, &FAIR_MUTEX, &READER] {
         let (core, network) = client();
@@ -77,7 +77,7 @@ async fn live_callers_overtake_the_clean_up() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_call_that_times_out_behind_the_clean_up_adds_nothing_to_it() {
     let (core, network) = client();
     abandon(&core, &FAIR_MUTEX, 0..1);
@@ -87,7 +87,7 @@ async fn a_call_that_times_out_behind_the_clean_up_adds_nothing_to_it() {
     assert_eq!(network.sent(), 2, "the first call's acquire and release");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn the_clean_up_stays_bounded_if_calls_are_abandoned_faster() {
     let (core, _) = client();
     for round in 0..10 {

@@ -8,7 +8,7 @@
     reason = "a fault is in force whether its rule is kept or not"
 )]
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod bursts;
 mod network;
 mod redis;

@@ -1,4 +1,9 @@
 //! Whole keepers on a simulated network, in virtual time. No test here needs a server.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 mod fixture;
 mod network;
+
+use lockkeeper_testkit::lanes::main;

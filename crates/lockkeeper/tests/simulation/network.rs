@@ -23,7 +23,7 @@ async fn events_under(fault: Fault) -> String {
     events.collect::<Vec<_>>().join(", ")
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn each_fault_has_its_effect() {
     for (fault, expected) in [
         (Fault::Lose, "Lost 0ns"),
@@ -43,7 +43,7 @@ async fn each_fault_has_its_effect() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     let bed = Bed::new(Layout::Redisson);
     let (client, other) = (bed.client(), bed.client());
@@ -64,14 +64,14 @@ async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     assert_eq!((held.times_fired(), client.traffic("a")), (1, [2, 0, 1]));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn without_latency_a_request_takes_no_time() {
     let bed = Bed::new(Layout::Redisson);
     bed.network.set_latency(Duration::ZERO);
     assert_eq!(timed(bed.client().mutex("a").lock()).await.1, Duration::ZERO);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_request_after_its_use_by_is_refused() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client_within(ms(100));
@@ -82,7 +82,7 @@ async fn a_request_after_its_use_by_is_refused() {
     assert!(!bed.server().exists("a"));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
     let bed = Bed::new(Layout::Redisson);
     let (client, other) = (bed.client(), bed.client());
@@ -98,7 +98,7 @@ async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
     assert!(bed.server().exists("own"));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_waiter_subscribes_again_after_a_partition() {
     let bed = Bed::new(Layout::Redisson);
     let (client, other) = (bed.client(), bed.client());
@@ -113,7 +113,7 @@ async fn a_waiter_subscribes_again_after_a_partition() {
     assert_eq!(at - unlocked, ROUND_TRIP);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn keys_expire_by_the_clock_of_the_server() {
     let server = Bed::new(Layout::Plain).server().clone();
     server.set_text("short", "", Some(secs(1)));
@@ -123,7 +123,7 @@ async fn keys_expire_by_the_clock_of_the_server() {
     assert_eq!((server.ttl("short"), server.ttl("long")), (None, Some(secs(13))));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
     let bed = Bed::quorum(3, Layout::Redisson);
     let options = ModelOptions {

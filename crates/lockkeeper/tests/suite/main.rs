@@ -1,8 +1,13 @@
 //! The library's integration tests, in one binary. `tests/README.md` says how they are sorted.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 mod chaos;
 mod conformance;
 mod faults;
 mod fixture;
 mod model;
 mod repository;
+
+use lockkeeper_testkit::lanes::main;

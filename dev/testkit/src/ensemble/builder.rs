@@ -86,6 +86,7 @@ impl EnsembleBuilder {
     ///
     /// If a server does not start, with its log or with advice on installing it.
     pub async fn start(self) -> Ensemble {
+        crate::lanes::before_a_server_starts(|| self.store.is_available());
         let ensemble = Ensemble::launch(self);
         ensemble.ready().await;
         ensemble

@@ -37,6 +37,9 @@ pub enum Store {
 }
 
 impl Store {
+    /// Both of them.
+    pub const ALL: [Self; 2] = [Self::Etcd, Self::ZooKeeper];
+
     /// Whether its server is installed. See [`is_available`] for what happens if not.
     #[must_use]
     pub fn is_available(self) -> bool {

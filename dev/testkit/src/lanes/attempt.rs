@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::Row;
+use super::gate::assert_servers_are_allowed;
 
 /// A failure whose message has one of these may show two holders or a falling token, which no stall excuses.
 ///
@@ -22,6 +23,17 @@ thread_local! {
 /// Reports the running test as skipped, unless it fails. The test should then return.
 pub fn skip(reason: impl Display) {
     SKIP_REASON.set(Some(reason.to_string()));
+}
+
+/// The payload that ends a skipped test.
+struct MissingServer;
+
+/// Ends the running test unless it may start this server. `is_available` has reported the skip.
+pub(crate) fn before_a_server_starts(is_available: impl FnOnce() -> bool) {
+    assert_servers_are_allowed();
+    if !is_available() {
+        panic::resume_unwind(Box::new(MissingServer));
+    }
 }
 
 /// Returns the message with which `body` panics.
@@ -62,7 +74,9 @@ pub(super) enum Outcome {
 impl Outcome {
     /// Whether it is a failure that a stall of the machine may have caused.
     pub(super) fn may_be_void(&self) -> bool {
-        let Self::Failed { message, .. } = self else { return false };
+        let Self::Failed { message, .. } = self else {
+            return false;
+        };
         let message = message.to_lowercase();
         !SIGNS_OF_DANGER.iter().any(|sign| message.contains(sign))
     }
@@ -74,14 +88,17 @@ pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
     let (body, limit) = (row.body.clone(), row.lane.watchdog());
     let run = move || {
         drop(sender.send(match catch_unwind(AssertUnwindSafe(&*body)) {
-            Ok(()) => SKIP_REASON.take().map_or(Outcome::Passed, Outcome::Skipped),
-            Err(payload) => Outcome::Failed {
+            Err(payload) if !payload.is::<MissingServer>() => Outcome::Failed {
                 location: PANIC_LOCATION.take(),
                 message: message_of(&*payload),
             },
+            _ => SKIP_REASON.take().map_or(Outcome::Passed, Outcome::Skipped),
         }));
     };
-    thread::Builder::new().name(name.to_owned()).spawn(run).expect("a thread");
+    thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(run)
+        .expect("a thread");
     outcome.recv_timeout(limit).unwrap_or_else(|_| Outcome::Failed {
         location: "the watchdog".to_owned(),
         message: format!("the test has not ended after {limit:?}"),

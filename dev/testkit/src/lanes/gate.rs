@@ -8,7 +8,7 @@ use super::Lane;
 pub(super) static GATE: Gate = Gate::new();
 
 /// Panics in a test of [`Lane::Model`], which must pass on a machine without servers.
-pub(crate) fn assert_servers_are_allowed() {
+pub(super) fn assert_servers_are_allowed() {
     let lane = GATE.state().running.first().map(|(lane, _)| *lane);
     assert!(
         lane != Some(Lane::Model),

@@ -36,8 +36,8 @@ use std::sync::Arc;
 pub use inventory::submit;
 use tokio::runtime::Builder;
 
+pub(crate) use self::attempt::before_a_server_starts;
 pub use self::attempt::{panic_of, skip};
-pub(crate) use self::gate::assert_servers_are_allowed;
 pub use self::lane::Lane;
 pub use self::runner::main;
 

@@ -58,7 +58,10 @@ pub fn main() -> ExitCode {
         trials.push(Trial::ignorable_test(name.clone(), move || run.test(&name, &row)).with_kind(lane.to_string()));
     }
     if !left_out.is_empty() && !selection.arguments.list {
-        let counts: Vec<_> = left_out.iter().map(|(lane, count)| format!("{count} in {lane}")).collect();
+        let counts: Vec<_> = left_out
+            .iter()
+            .map(|(lane, count)| format!("{count} in {lane}"))
+            .collect();
         println!("\nleft to other runs: {} (see ./test --help)", counts.join(", "));
     }
     selection.arguments.test_threads.get_or_insert(widest);

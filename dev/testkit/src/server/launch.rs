@@ -41,6 +41,7 @@ impl From<io::Error> for Failure {
 }
 
 pub(super) fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
+    crate::lanes::before_a_server_starts(|| true);
     let version = ServerVersion::of_binary(&builder.binary).map_err(|error| missing(&builder.binary, error))?;
     let folder = tempfile::Builder::new()
         .prefix("lockkeeper-server-")

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::history::{Ending, Entry, Grant, History, Recorder, Sharing};
+use lockkeeper_testkit::lanes;
 use lockkeeper_testkit::{Process, boot_time_ns};
 
 const SOON: Duration = Duration::from_secs(10);
@@ -40,7 +41,7 @@ fn of(entries: impl IntoIterator<Item = Entry>) -> History {
     History::from_entries(entries)
 }
 
-#[test]
+#[test(wire)]
 fn a_recorded_history_is_read_back_as_it_was() {
     let folder = tempfile::tempdir().unwrap();
     let files = [folder.path().join("a"), folder.path().join("b")];
@@ -81,7 +82,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     History::read(&files).unwrap().assert_sound();
 }
 
-#[test]
+#[test(wire)]
 fn impossible_events_are_refused_and_a_truncated_line_is_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a");
@@ -114,8 +115,7 @@ fn impossible_events_are_refused_and_a_truncated_line_is_skipped() {
 }
 
 /// Not a test of its own: the process that the next test kills.
-#[test]
-#[ignore = "run as a process by another test"]
+#[test(worker)]
 fn worker_that_records() {
     let file = std::env::var_os("HISTORY_FILE").expect("the file is named");
     let recorder = Recorder::open(file, "victim").unwrap();
@@ -129,14 +129,12 @@ fn worker_that_records() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_history_survives_the_kill_of_its_process() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("victim");
-    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-    command
-        .args(["--exact", "history::worker_that_records", "--ignored", "--nocapture"])
-        .env("HISTORY_FILE", &file);
+    let mut command = lanes::worker("history::worker_that_records");
+    command.env("HISTORY_FILE", &file);
     let mut worker = Process::from_command(command).unwrap();
     worker.line_starting_with("recorded", SOON).await.unwrap();
     worker.kill().unwrap();
@@ -152,7 +150,7 @@ async fn a_history_survives_the_kill_of_its_process() {
     history.assert_sound();
 }
 
-#[test]
+#[test(wire)]
 fn a_hold_counts_until_the_earliest_of_its_ends() {
     let with = |change: fn(&mut Grant)| {
         let mut entry = hold("a", 100, 200, 1);
@@ -171,7 +169,7 @@ fn a_hold_counts_until_the_earliest_of_its_ends() {
     assert_eq!(with(|grant| grant.deadline = Some(100)), None);
 }
 
-#[test]
+#[test(wire)]
 fn turns_without_overlap_and_with_rising_tokens_are_sound() {
     let history = of([
         hold("a", 100, 200, 1),
@@ -184,7 +182,7 @@ fn turns_without_overlap_and_with_rising_tokens_are_sound() {
     history.assert_sound();
 }
 
-#[test]
+#[test(wire)]
 fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     let overlap = of([hold("a", 100, 200, 1), hold("b", 199, 300, 2)]).faults();
     assert!(matches!(overlap.as_slice(), [Fault::Overlap(pair)] if pair.0.process == "a" && pair.1.process == "b"));
@@ -206,7 +204,7 @@ fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     assert_eq!(of([hold("a", 100, 200, 1), elsewhere]).faults(), []);
 }
 
-#[test]
+#[test(wire)]
 fn more_holds_than_permits_are_found() {
     let three = of([
         shared(hold("a", 100, 200, 1)),
@@ -220,7 +218,7 @@ fn more_holds_than_permits_are_found() {
     assert_eq!(three.more_than(1, "unheard of"), []);
 }
 
-#[test]
+#[test(wire)]
 fn repeated_and_falling_tokens_are_found() {
     let repeated = of([hold("a", 100, 200, 7), hold("b", 300, 300, 7)]).faults();
     assert!(matches!(repeated.as_slice(), [Fault::TokenRepeated(_)]), "{repeated:?}");
@@ -233,7 +231,7 @@ fn repeated_and_falling_tokens_are_found() {
     assert!(matches!(far.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "b" && pair.1.process == "c"));
 }
 
-#[test]
+#[test(wire)]
 fn tokens_of_readers_need_not_rise_while_their_calls_overlap() {
     let mut late = shared(hold("b", 300, 400, 1));
     late.called = 150;
@@ -242,14 +240,17 @@ fn tokens_of_readers_need_not_rise_while_their_calls_overlap() {
     assert_eq!(of([shared(hold("a", 100, 200, 2)), late]).falling_tokens().len(), 1);
 }
 
-#[test]
-#[should_panic(expected = "1 faults among 2 grants:\n  two holds at once: a#100 on job as a:100 with token 1")]
+#[test(wire)]
 fn a_fault_has_a_readable_description() {
-    of([hold("a", 100, 200, 1), hold("b", 150, 300, 2)]).assert_sound();
+    let message = lanes::panic_of(|| of([hold("a", 100, 200, 1), hold("b", 150, 300, 2)]).assert_sound());
+    assert!(
+        message.contains("1 faults among 2 grants:\n  two holds at once: a#100 on job as a:100 with token 1"),
+        "{message}"
+    );
 }
 
-#[test]
-#[should_panic(expected = "proves nothing")]
+#[test(wire)]
 fn an_empty_history_proves_nothing() {
-    History::default().assert_sound();
+    let message = lanes::panic_of(|| History::default().assert_sound());
+    assert!(message.contains("proves nothing"), "{message}");
 }

@@ -1,5 +1,8 @@
 //! The tests of the test kit. They are one program, so that it is linked once and its tests run side by side.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 mod cluster;
 mod history;
 mod history_random;
@@ -11,3 +14,5 @@ mod register;
 mod replicated;
 mod server;
 mod wait;
+
+use lockkeeper_testkit::lanes::main;

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Replication, needs, real_time};
 
-#[tokio::test]
+#[test(wire)]
 async fn a_crash_loses_only_what_was_not_flushed() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     server.freeze_log_writer().await;
     server.sql("CREATE TABLE t AS SELECT 1 AS n").await;
@@ -18,9 +17,8 @@ async fn a_crash_loses_only_what_was_not_flushed() {
     assert_eq!(server.sql("SELECT n, NULL FROM t").await, ["1|"]);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_frozen_server_is_silent_and_still_ends_when_dropped() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     let (client, address, folder) = (server.client().await, server.address(), server.folder().to_owned());
     server.freeze();
@@ -34,9 +32,8 @@ async fn a_frozen_server_is_silent_and_still_ends_when_dropped() {
     assert!(TcpStream::connect(address).is_err() && !folder.exists());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them() {
-    needs!(Need::Postgres);
     let primary = PostgresServer::start().await;
     let standby = primary.start_standby(Replication::Synchronous).await;
     primary.sql("CREATE TABLE t AS SELECT 1 AS n").await;
@@ -51,18 +48,16 @@ async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them()
     assert_eq!(standby.sql("INSERT INTO t VALUES (3); TABLE t").await, ["1", "3"]);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_clock_can_be_set() {
-    needs!(Need::Postgres);
     needs!(Need::CCompiler);
     let server = PostgresServer::builder().own_clock().start().await;
     server.set_clock(-3_600_000);
     assert_eq!(server.sql("SELECT now() < pg_postmaster_start_time()").await, ["t"]);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_pooler_leads_to_its_server() {
-    needs!(Need::PgBouncer);
     let stream = tokio::net::TcpStream::connect(PgBouncer::shared().await.address());
     let (stream, mut config) = (stream.await.unwrap(), tokio_postgres::Config::new());
     let connected = config.user("postgres").connect_raw(stream, tokio_postgres::NoTls).await;

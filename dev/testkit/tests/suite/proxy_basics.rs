@@ -23,7 +23,7 @@ async fn connect(url: &str) -> redis::aio::MultiplexedConnection {
         .unwrap()
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn requests_pass_are_counted_and_logged() {
     let (_server, proxy) = proxied();
     let mut connection = connect(&proxy.url()).await;
@@ -52,7 +52,7 @@ async fn requests_pass_are_counted_and_logged() {
     wait_until("the closed connection", SOON, async || proxy.open_connections() == 0).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn large_and_nested_values_pass_whole_in_both_protocols() {
     let (_server, proxy) = proxied();
     for protocol in ["", "?protocol=resp3"] {
@@ -86,7 +86,7 @@ async fn large_and_nested_values_pass_whole_in_both_protocols() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn connections_are_refused_and_accepted_again_on_the_same_port() {
     let (_server, proxy) = proxied();
     let mut inside = connect(&proxy.url()).await;
@@ -101,7 +101,7 @@ async fn connections_are_refused_and_accepted_again_on_the_same_port() {
     connect(&proxy.url()).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_dead_server_is_seen_as_a_closed_connection_and_the_next_one_takes_over() {
     let (server, proxy) = proxied();
     let mut connection = connect(&proxy.url()).await;
@@ -119,7 +119,7 @@ async fn a_dead_server_is_seen_as_a_closed_connection_and_the_next_one_takes_ove
     assert_eq!(other.keys().await, ["there"]);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn connections_are_reset_all_or_by_kind() {
     let (server, proxy) = proxied();
     let mut commands = connect(&proxy.url()).await;
@@ -134,7 +134,7 @@ async fn connections_are_reset_all_or_by_kind() {
     assert_eq!(proxy.open_connections(), 0);
 }
 
-#[test]
+#[test(wire)]
 fn a_reset_is_a_reset_and_not_an_end() {
     use std::io::Read;
     let (_server, proxy) = proxied();
@@ -148,7 +148,7 @@ fn a_reset_is_a_reset_and_not_an_end() {
     assert_eq!(client.read(&mut answer).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_replica_copies_through_the_proxy() {
     let server = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
     let proxy = Proxy::start(server.address());

@@ -62,7 +62,7 @@ fn expect_text(stream: &mut TcpStream, expected: &str) {
     assert_eq!(String::from_utf8_lossy(&answer), expected);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -95,7 +95,7 @@ async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
     assert_eq!(delayed.times_fired(), 1);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn held_requests_do_not_run_until_released_and_then_run_in_order() {
     let bed = Bed::new();
     let connection = bed.connect().await;
@@ -113,7 +113,7 @@ async fn held_requests_do_not_run_until_released_and_then_run_in_order() {
     assert_eq!(second.await.unwrap().unwrap(), 1);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn held_requests_run_even_if_their_client_has_left() {
     let bed = Bed::new();
     let hold = bed.proxy.on(Matcher::command("INCR")).nth(1).hold_requests();
@@ -128,7 +128,7 @@ async fn held_requests_run_even_if_their_client_has_left() {
     wait_until("one connection", SOON, async || bed.proxy.open_connections() == 1).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn held_replies_have_run_already_and_come_in_order() {
     let bed = Bed::new();
     let connection = bed.connect().await;
@@ -143,7 +143,7 @@ async fn held_replies_have_run_already_and_come_in_order() {
     assert_eq!((first.await.unwrap().unwrap(), second.await.unwrap().unwrap()), (1, 2));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_hold_of_both_ways_keeps_requests_and_messages() {
     let bed = Bed::new();
     let mut listener = bed.raw();
@@ -164,7 +164,7 @@ async fn a_hold_of_both_ways_keeps_requests_and_messages() {
     expect_text(&mut listener, "*3\r\n$11\r\nunsubscribe\r\n$4\r\nnews\r\n:0\r\n");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_black_hole_swallows_without_a_reset_and_new_connections_work_after_it() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -189,7 +189,7 @@ async fn a_black_hole_swallows_without_a_reset_and_new_connections_work_after_it
     assert_eq!(bed.proxy.reset_all(), 1);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_black_hole_swallows_messages_of_a_subscription() {
     let bed = Bed::new();
     let mut listener = bed.raw();
@@ -204,7 +204,7 @@ async fn a_black_hole_swallows_messages_of_a_subscription() {
     assert_eq!(listener.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_nth_matching_reply_is_swallowed_and_its_command_has_run() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -224,7 +224,7 @@ async fn the_nth_matching_reply_is_swallowed_and_its_command_has_run() {
     assert_eq!(lost.times_fired(), 1);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_swallowed_reply_ends_in_a_reset_and_earlier_replies_arrive() {
     let bed = Bed::new();
     let lost = bed.proxy.on(Matcher::command("GET")).swallow_reply_then_reset();
@@ -236,7 +236,7 @@ async fn a_swallowed_reply_ends_in_a_reset_and_earlier_replies_arrive() {
     assert_eq!(client.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_cut_after_a_request_lets_it_run_even_on_a_frozen_server() {
     let bed = Bed::new();
     let mut client = bed.raw();
@@ -256,7 +256,7 @@ async fn a_cut_after_a_request_lets_it_run_even_on_a_frozen_server() {
     .await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_repeated_request_runs_twice_and_replies_stay_in_step() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -268,7 +268,7 @@ async fn a_repeated_request_runs_twice_and_replies_stay_in_step() {
     assert_eq!(bed.server.calls("incr").await, 5);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn drips_reach_the_other_side_whole_but_slowly() {
     let bed = Bed::new();
     let pause = Duration::from_millis(4);
@@ -291,7 +291,7 @@ async fn drips_reach_the_other_side_whole_but_slowly() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn conditions_on_the_request_and_the_connection_choose() {
     let bed = Bed::new();
     let mut first = bed.connect().await;
@@ -321,7 +321,7 @@ async fn conditions_on_the_request_and_the_connection_choose() {
     assert_eq!((scripted.times_fired(), bed.value("a").await), (1, Some(2)));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -332,17 +332,21 @@ async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
     assert_eq!(virtually.elapsed(), Duration::ZERO);
 }
 
-#[tokio::test]
-#[should_panic(expected = "to fire 1 times; it fired 0 times, matched 1")]
+#[test(wire)]
 async fn a_fault_that_never_strikes_is_described() {
     let bed = Bed::new();
     let rule = bed.proxy.on(Matcher::command("INCR")).nth(2).swallow_reply_then_reset();
     let mut connection = bed.connect().await;
     increment(&mut connection, "a").await.unwrap();
-    rule.fired_times(1, MOMENT).await;
+    let waiting = tokio::spawn(async move { rule.fired_times(1, MOMENT).await });
+    let message = waiting.await.unwrap_err().to_string();
+    assert!(
+        message.contains("to fire 1 times; it fired 0 times, matched 1"),
+        "{message}"
+    );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn pushed_messages_between_replies_do_not_shift_the_count() {
     let bed = Bed::new();
     let mut client = bed.raw();

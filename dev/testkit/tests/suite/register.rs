@@ -4,11 +4,12 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use lockkeeper_testkit::Process;
+use lockkeeper_testkit::lanes;
 use lockkeeper_testkit::register::{Register, RegisterClient, RegisterServer, Stale};
 
 const SOON: Duration = Duration::from_secs(10);
 
-#[test]
+#[test(wire)]
 fn a_blind_write_over_an_unread_change_is_a_lost_update() {
     let register = Register::new();
     let (mine, theirs) = (register.read(), register.read());
@@ -19,7 +20,7 @@ fn a_blind_write_over_an_unread_change_is_a_lost_update() {
     assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (2, 1, 0));
 }
 
-#[test]
+#[test(wire)]
 fn a_guarded_write_needs_the_highest_token_so_far() {
     let register = Register::new();
     register.write_guarded(5, 50).unwrap();
@@ -31,7 +32,7 @@ fn a_guarded_write_needs_the_highest_token_so_far() {
     assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (3, 0, 1));
 }
 
-#[test]
+#[test(wire)]
 fn clients_are_judged_each_by_its_own_reading() {
     let server = RegisterServer::start();
     let mut first = RegisterClient::connect(server.address()).unwrap();
@@ -49,7 +50,7 @@ fn clients_are_judged_each_by_its_own_reading() {
     assert!(first.read().is_err());
 }
 
-#[test]
+#[test(wire)]
 fn unlocked_increments_lose_exactly_the_updates_that_are_counted() {
     let server = RegisterServer::start();
     let together = Barrier::new(4);
@@ -73,8 +74,7 @@ fn unlocked_increments_lose_exactly_the_updates_that_are_counted() {
 }
 
 /// Not a test of its own: the process that the next test starts.
-#[test]
-#[ignore = "run as a process by another test"]
+#[test(worker)]
 fn worker_that_writes() {
     let address = std::env::var("REGISTER_ADDRESS")
         .expect("the address is given")
@@ -87,15 +87,13 @@ fn worker_that_writes() {
     println!("\nkept {}", client.write(value + 1).unwrap());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn several_processes_share_one_register() {
     let server = RegisterServer::start();
     let mut workers: Vec<Process> = (0..2)
         .map(|_| {
-            let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-            command
-                .args(["--exact", "register::worker_that_writes", "--ignored", "--nocapture"])
-                .env("REGISTER_ADDRESS", server.address().to_string());
+            let mut command = lanes::worker("register::worker_that_writes");
+            command.env("REGISTER_ADDRESS", server.address().to_string());
             Process::from_command(command).unwrap()
         })
         .collect();

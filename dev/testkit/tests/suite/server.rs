@@ -13,7 +13,7 @@ async fn set(server: &RedisServer, key: &str, value: &str) {
     server.query::<()>(cmd("SET").arg(key).arg(value)).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_answers_over_its_port_and_its_socket_and_allows_debug() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
@@ -25,7 +25,7 @@ async fn a_server_answers_over_its_port_and_its_socket_and_allows_debug() {
     server.query::<()>(cmd("DEBUG").arg("SET-ACTIVE-EXPIRE").arg(1)).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_address_selects_the_database() {
     let server = RedisServer::start();
     let mut other = server.connection_for_db(3).await;
@@ -39,7 +39,7 @@ async fn the_address_selects_the_database() {
     assert!(server.url_for_db(3).ends_with("/3"));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_counters_report_commands_and_clients() {
     let server = RedisServer::start();
     let before = server.total_commands().await;
@@ -66,7 +66,7 @@ async fn the_counters_report_commands_and_clients() {
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn channels_are_listed_while_they_have_subscribers() {
     let server = RedisServer::start();
     let client = Client::open(server.url()).unwrap();
@@ -86,7 +86,7 @@ async fn channels_are_listed_while_they_have_subscribers() {
     wait_until("no channel", SOON, async || server.pubsub_channels().await.is_empty()).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_killed_server_is_gone_and_comes_back_on_its_port_empty() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
@@ -100,7 +100,7 @@ async fn a_killed_server_is_gone_and_comes_back_on_its_port_empty() {
     assert!(server.keys().await.is_empty());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn an_append_only_server_keeps_its_data_over_a_crash_and_reports_what_it_wrote() {
     let server = RedisServer::builder().append_only().start();
     set(&server, "a", "1").await;
@@ -118,7 +118,7 @@ async fn an_append_only_server_keeps_its_data_over_a_crash_and_reports_what_it_w
     assert!(server.keys().await.is_empty());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_frozen_server_answers_nothing_until_it_is_thawed() {
     let server = RedisServer::start();
     let mut connection = server.connection().await;
@@ -134,7 +134,7 @@ async fn a_frozen_server_answers_nothing_until_it_is_thawed() {
     assert!(!server.is_running());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn passwords_users_and_limits_are_in_force() {
     let server = RedisServer::builder()
         .password("s3cret/?")
@@ -173,7 +173,7 @@ async fn passwords_users_and_limits_are_in_force() {
     assert_eq!(refused.code(), Some("NOPERM"));
 }
 
-#[test]
+#[test(wire)]
 fn many_servers_at_once_get_ports_of_their_own() {
     let servers: Vec<RedisServer> = std::thread::scope(|scope| {
         let starts: Vec<_> = (0..6).map(|_| scope.spawn(RedisServer::start)).collect();
@@ -183,7 +183,7 @@ fn many_servers_at_once_get_ports_of_their_own() {
     assert_eq!(ports.len(), servers.len());
 }
 
-#[test]
+#[test(wire)]
 fn a_start_that_fails_says_why() {
     let missing = RedisServer::builder()
         .binary("/nonexistent/redis-server")
@@ -197,7 +197,7 @@ fn a_start_that_fails_says_why() {
     assert!(refused.to_string().contains("no-such-option"), "{refused}");
 }
 
-#[test]
+#[test(wire)]
 fn versions_of_both_programs_are_read() {
     let redis = ServerVersion::parse("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc bits=64").unwrap();
     assert_eq!(
@@ -216,8 +216,7 @@ fn versions_of_both_programs_are_read() {
 }
 
 /// Not a test of its own: the process that the next test kills.
-#[test]
-#[ignore = "run as a process by another test"]
+#[test(worker)]
 fn worker_with_a_server() {
     let server = RedisServer::start();
     println!("\nserver {} {}", server.pid(), server.folder().display());
@@ -226,10 +225,9 @@ fn worker_with_a_server() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_killed_test_leaves_no_server_and_no_folder() {
-    let arguments = ["--exact", "server::worker_with_a_server", "--ignored", "--nocapture"];
-    let mut worker = Process::start(std::env::current_exe().unwrap(), arguments).unwrap();
+    let mut worker = Process::from_command(lockkeeper_testkit::lanes::worker("server::worker_with_a_server")).unwrap();
     let line = worker.line_starting_with("server ", SOON).await.unwrap();
     let (pid, folder) = line.split_once(' ').unwrap();
     let (pid, folder) = (format!("/proc/{pid}"), std::path::PathBuf::from(folder));
@@ -248,7 +246,7 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
     .await;
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn inspection_works_while_the_clock_is_paused() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
@@ -257,7 +255,7 @@ async fn inspection_works_while_the_clock_is_paused() {
 }
 
 #[cfg(target_os = "linux")]
-#[tokio::test]
+#[test(wire)]
 async fn a_shifted_clock_shortens_and_lengthens_ttls() {
     lockkeeper_testkit::needs!(lockkeeper_testkit::Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();

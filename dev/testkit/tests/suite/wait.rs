@@ -17,7 +17,7 @@ fn failure(wait: impl Future<Output = ()>) -> String {
     *caught.unwrap_err().downcast::<String>().unwrap()
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_wait_uses_real_time_while_the_clock_is_paused() {
     let start = Instant::now();
     let virtual_start = tokio::time::Instant::now();
@@ -34,7 +34,7 @@ async fn a_wait_uses_real_time_while_the_clock_is_paused() {
     assert_eq!(virtual_start.elapsed(), Duration::ZERO);
 }
 
-#[test]
+#[test(wire)]
 fn a_timed_out_wait_reports_the_last_state() {
     let text = failure(async {
         wait_until("five apples", Duration::from_millis(20), async || {
@@ -48,7 +48,7 @@ fn a_timed_out_wait_reports_the_last_state() {
     );
 }
 
-#[test]
+#[test(wire)]
 fn a_check_that_hangs_counts_against_the_limit() {
     let text = failure(async {
         wait_until("an answer", Duration::from_millis(20), async || {
@@ -59,7 +59,7 @@ fn a_check_that_hangs_counts_against_the_limit() {
     assert!(text.contains("an answer") && text.contains("did not end"), "{text}");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn real_limits_hold_and_sleeps_end_in_order() {
     let start = Instant::now();
     assert!(
@@ -77,7 +77,7 @@ async fn real_limits_hold_and_sleeps_end_in_order() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn the_boot_clock_runs_with_real_time() {
     let (clock, stamp) = (Instant::now(), boot_time_ns());
     std::thread::sleep(Duration::from_millis(5));

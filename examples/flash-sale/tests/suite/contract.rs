@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-#[tokio::test]
+#[test(stores)]
 async fn responses_report_sales_and_remaining_stock() {
     let service = start(|_| {}).await;
     let at = service.address();
@@ -31,7 +31,7 @@ async fn responses_report_sales_and_remaining_stock() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     let service = start(|arguments| arguments.wait = Duration::from_millis(500)).await;
     let at = service.address();
@@ -69,7 +69,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn invalid_requests_are_rejected_with_a_reason() {
     let service = start(|_| {}).await;
     let at = service.address();
@@ -112,7 +112,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_full_shop_turns_buyers_away_at_once() {
     let service = start(|arguments| arguments.max_waiters = 1).await;
     let at = service.address();
@@ -133,7 +133,7 @@ async fn a_full_shop_turns_buyers_away_at_once() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_timed_out_request_leaves_the_queue() {
     let service = start(|arguments| arguments.time_limit = Duration::from_millis(50)).await;
     let guard = service
@@ -155,7 +155,7 @@ async fn a_timed_out_request_leaves_the_queue() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn pages_of_other_sites_may_not_use_the_api() {
     let service = start(|_| {}).await;
     for (site, status) in [
@@ -182,7 +182,7 @@ async fn ask_plainly(address: SocketAddr, path: &str, headers: &str) -> String {
 }
 
 /// Guards against DNS rebinding, where another site points its own name at this machine.
-#[tokio::test]
+#[test(stores)]
 async fn only_the_services_own_names_are_answered() {
     let service = start(|arguments| arguments.hosts = vec!["shop.example".to_owned()]).await;
     for (host, status) in [
@@ -207,7 +207,7 @@ async fn only_the_services_own_names_are_answered() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn liveness_is_independent_of_readiness() {
     let redis = lockkeeper_testkit::RedisServer::start();
     let service = start(|arguments| arguments.stores = crate::stage::on_redis(&redis.url())).await;
@@ -222,7 +222,7 @@ async fn liveness_is_independent_of_readiness() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn metrics_have_a_port_of_their_own() {
     // Metrics are global to a process, so use a separate one that other tests cannot affect.
     let (mut process, at) = start_process(&[]).await;
@@ -248,7 +248,7 @@ async fn metrics_have_a_port_of_their_own() {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
     let service = start(|_| {}).await;
     let at = service.address();
@@ -276,7 +276,7 @@ async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_description_in_the_tree_is_that_of_the_service() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
     let kept = std::fs::read_to_string(file).expect("the file");

@@ -13,7 +13,7 @@ async fn is_answered(service: &Service) -> bool {
     matches!(answer.await, Ok(Ok(answer)) if answer.status() == 204)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn clients_that_never_read_shut_nobody_out() {
     let service = start(|arguments| arguments.max_connections = 16).await;
     let at = service.address();

@@ -5,7 +5,7 @@ use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Dialect, Sale, Stock};
 #[cfg(feature = "tls")]
 use lockkeeper_testkit::Authority;
-use lockkeeper_testkit::{Identity, Need, PostgresServer, free_address, needs, wait_until};
+use lockkeeper_testkit::{Identity, PostgresServer, free_address, wait_until};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -104,7 +104,7 @@ async fn sells(stock: Stock, dialect: Dialect) {
     stock.close().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn sqlite() {
     let folder = tempfile::tempdir().expect("a folder");
     let url = flash_sale::stock::sqlite_url(&folder.path().join("a b.db")).expect("text");
@@ -116,7 +116,7 @@ async fn sqlite() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn mariadb() {
     let Some((_server, port)) = start_mariadb(None) else {
         return;
@@ -125,15 +125,14 @@ async fn mariadb() {
     sells(opened(&url).await, Dialect::MySql).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn postgres() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     sells(opened(&server.url()).await, Dialect::Postgres).await;
 }
 
 #[cfg(feature = "tls")]
-#[tokio::test]
+#[test(stores)]
 async fn mariadb_over_tls() {
     let authority = Authority::new();
     let Some((_server, port)) = start_mariadb(Some(&authority.issue(&["127.0.0.1"]))) else {
@@ -152,9 +151,8 @@ async fn mariadb_over_tls() {
 }
 
 #[cfg(feature = "tls")]
-#[tokio::test]
+#[test(stores)]
 async fn postgres_over_tls() {
-    needs!(Need::Postgres);
     let authority = Authority::new();
     let builder = PostgresServer::builder().tls(&authority.issue(&["127.0.0.1"]), &authority);
     let server = builder.access_rules("hostssl all all 127.0.0.1/32 trust").start().await;

@@ -6,9 +6,7 @@ use flash_sale::arguments::StoreArguments;
 use flash_sale::deployment::Deployment;
 use flash_sale::sale::{Strategy, TICKET};
 use flash_sale::service::Service;
-use lockkeeper_testkit::{
-    Need, PostgresServer, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, needs, wait_until,
-};
+use lockkeeper_testkit::{PostgresServer, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -47,7 +45,7 @@ async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn one_server() {
     let redis = RedisServer::start();
     sells_each_ticket_once(&redis.url()).await;
@@ -61,9 +59,8 @@ async fn one_server() {
     assert!(kept.iter().all(may_stay), "{kept:?}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn one_postgres_for_both_stock_and_locks() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     let stores = StoreArguments {
         database: Some(server.url()),
@@ -72,19 +69,19 @@ async fn one_postgres_for_both_stock_and_locks() {
     sells_out(&stores, Deployment::Postgres).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn sentinel() {
     let group = ReplicatedGroup::start().await;
     sells_each_ticket_once(&group.url()).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn cluster() {
     let cluster = RedisCluster::start(3, false).await;
     sells_each_ticket_once(&cluster.url()).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_quorum_whole_and_without_one_of_its_masters() {
     let (masters, url) = independent_masters(3);
     sells_each_ticket_once(&url).await;
@@ -93,7 +90,7 @@ async fn a_quorum_whole_and_without_one_of_its_masters() {
 }
 
 /// The service continues on the new master, and sells no ticket twice during the failover.
-#[tokio::test]
+#[test(stores)]
 async fn a_sale_goes_on_after_a_failover() {
     let group = ReplicatedGroup::start().await;
     let service = start(|arguments| arguments.stores = on_redis(&group.url())).await;
@@ -114,7 +111,7 @@ async fn a_sale_goes_on_after_a_failover() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let (_masters, url) = independent_masters(3);
     let service = start(|arguments| arguments.stores = on_redis(&url)).await;
@@ -163,7 +160,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     service.stop().await;
 }
 
-#[test]
+#[test(stores)]
 fn the_benchmark_runs_only_supported_strategies() {
     let (_masters, url) = independent_masters(3);
     let bench = |strategies: &[&str]| {

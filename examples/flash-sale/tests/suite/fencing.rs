@@ -4,9 +4,9 @@ use crate::stage::{Answer, SOON, ask, buy, metrics_of, start_process};
 use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Sale, Stock, sqlite_url};
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Need, PostgresServer, RedisServer, needs, wait_until};
+use lockkeeper_testkit::{PostgresServer, RedisServer, wait_until};
 
-#[tokio::test]
+#[test(stores)]
 async fn the_late_write_of_a_frozen_holder_is_refused() {
     // The holder would learn of the forced unlock only at its next renewal, so it writes.
     resume_after_another_sale("10m", true)
@@ -14,7 +14,7 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
         .is_problem(503, "fenced-off");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_holder_that_is_frozen_past_its_lease_does_not_write() {
     resume_after_another_sale("500ms", false)
         .await
@@ -65,9 +65,8 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
     late
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     // The resumed holder knows from its clock that the lock is lost.
     let locks = server.url() + "?session-timeout=4s";
@@ -75,9 +74,8 @@ async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires(
     late.is_problem(503, "lock-lost");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     let locks = server.url() + "?session-timeout=10m";
     let late = resume_in_a_transaction(&server, &locks, true).await;
@@ -86,9 +84,8 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
     late.is_problem(503, if has_noticed { "lock-lost" } else { "fenced-off" });
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
-    needs!(Need::Postgres);
     let (server, redis) = (PostgresServer::start().await, RedisServer::start());
     let late = resume_in_a_transaction(&server, &redis.url(), true).await;
     late.is_problem(503, "fenced-off");
@@ -124,7 +121,7 @@ async fn resume_in_a_transaction(server: &PostgresServer, locks: &str, unlock_by
     late
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_write_is_taken_under_its_condition_only() {
     let stock = Stock::open(None).await.expect("a stock");
     stock.put(TICKET, 3).await.expect("for sale");

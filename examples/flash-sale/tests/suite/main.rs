@@ -1,5 +1,8 @@
 //! Tests of the service from outside: over HTTP, in the database, and in a real browser.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 mod bench;
 mod browser;
 mod cancelling;
@@ -12,3 +15,5 @@ mod hanging;
 mod sales;
 mod stage;
 mod stopping;
+
+use lockkeeper_testkit::lanes::main;

@@ -42,7 +42,7 @@ pub(crate) fn assert_sold_out(sale: &Figures) {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn without_protection_tickets_are_sold_twice() {
     let service = start(|arguments| arguments.think = std::time::Duration::from_millis(5)).await;
     let sale = sell(vec![service.address()], &service, Strategy::None).await;
@@ -52,7 +52,7 @@ async fn without_protection_tickets_are_sold_twice() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn every_other_strategy_sells_each_ticket_once() {
     let service = start(|_| {}).await;
     for strategy in Strategy::ALL
@@ -65,7 +65,7 @@ async fn every_other_strategy_sells_each_ticket_once() {
     assert_eq!(service.stop().await.unconfirmed, Vec::<String>::new());
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_finished_run_reports_the_database_totals() {
     let service = start(|_| {}).await;
     let at = service.address();
@@ -103,7 +103,7 @@ async fn a_finished_run_reports_the_database_totals() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     let redis = RedisServer::start();
     let first = start(|arguments| arguments.stores = on_redis(&redis.url())).await;
@@ -144,7 +144,7 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     second.stop().await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn runs_can_be_switched_off() {
     let service = start(|arguments| arguments.runs = Some(false)).await;
     let order = json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["mutex"]});

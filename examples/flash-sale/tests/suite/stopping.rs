@@ -4,7 +4,7 @@ use crate::stage::{SOON, buy, start_process};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};
 
-#[tokio::test]
+#[test(stores)]
 async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
@@ -25,7 +25,7 @@ async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
         .expect_err("nobody listens any more");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn waiters_get_503_after_the_grace_period() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
@@ -51,7 +51,7 @@ async fn waiters_get_503_after_the_grace_period() {
     held.unlock().await.expect("freed");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_second_signal_ends_the_grace() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
@@ -74,7 +74,7 @@ async fn a_second_signal_ends_the_grace() {
     waiting.abort();
 }
 
-#[test]
+#[test(stores)]
 fn invalid_settings_fail_at_startup() {
     let database = format!("postgres://shop@{}/shop", lockkeeper_testkit::free_address());
     for (option, value, reason) in [
@@ -101,7 +101,7 @@ fn invalid_settings_fail_at_startup() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_error_for_a_busy_port_names_the_option() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();

@@ -12,7 +12,7 @@ fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
     Background::start_as(server, "elect", &options, &["jobs"])
 }
 
-#[test]
+#[test(wire)]
 fn the_command_runs_while_leading_and_the_next_one_takes_over() {
     let server = RedisServer::start();
     let first = candidate(&server, &[], "one").started();
@@ -38,7 +38,7 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
     assert_eq!(show(&server, "jobs")["state"], "free");
 }
 
-#[test]
+#[test(wire)]
 fn the_command_runs_again_at_the_next_term() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
@@ -73,7 +73,7 @@ fn the_command_runs_again_at_the_next_term() {
     until("nobody leads", || show(&server, "jobs")["state"] == "free");
 }
 
-#[test]
+#[test(wire)]
 fn a_deposed_leader_is_stopped_and_campaigns_again() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
@@ -106,7 +106,7 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
     );
 }
 
-#[test]
+#[test(wire)]
 fn once_ends_with_the_commands_code_or_with_79() {
     let server = RedisServer::start();
     let output = run(&server, &["elect", "--once", "jobs", "--", "sh", "-c", "exit 7"]);
@@ -124,7 +124,7 @@ fn once_ends_with_the_commands_code_or_with_79() {
     assert_eq!(code(&output), 64, "{output:?}");
 }
 
-#[test]
+#[test(wire)]
 fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     let server = RedisServer::start();
     let lease = ["--lease", "2s"];
@@ -139,7 +139,7 @@ fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     assert_eq!(second.ended().0.code(), Some(143));
 }
 
-#[test]
+#[test(wire)]
 fn a_standby_outlives_an_outage_of_the_server() {
     let server = RedisServer::builder().append_only().start();
     let leader = candidate(&server, &["--once", "--lease", "2s"], "one").started();

@@ -12,7 +12,7 @@ pub(super) fn try_run(server: &RedisServer, options: &[&str], name: &str) -> i32
     code(&run(server, &words))
 }
 
-#[test]
+#[test(wire)]
 fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     let server = RedisServer::start();
     let fair = ["--as", "fair"];
@@ -46,7 +46,7 @@ fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn readers_run_together_and_a_writer_alone() {
     let server = RedisServer::start();
     let (read, write) = (["--as", "read"], ["--as", "write"]);
@@ -81,7 +81,7 @@ fn readers_run_together_and_a_writer_alone() {
     drop(writer);
 }
 
-#[test]
+#[test(wire)]
 fn permits_limit_concurrent_commands() {
     let server = RedisServer::start();
     let permit = ["--as", "permit", "--permits", "2"];
@@ -111,7 +111,7 @@ fn permits_limit_concurrent_commands() {
     );
 }
 
-#[test]
+#[test(wire)]
 fn a_new_number_of_permits_replaces_the_old_one() {
     let server = RedisServer::start();
     let permits = |total| ["--as", "permit", "--permits", total];
@@ -120,7 +120,7 @@ fn a_new_number_of_permits_replaces_the_old_one() {
     assert_eq!(try_run(&server, &permits("1"), "workers"), 75);
 }
 
-#[test]
+#[test(wire)]
 fn unset_permits_are_reported_at_once() {
     let server = RedisServer::start();
     let unset = "no permits are set; --permits N sets them";
@@ -138,7 +138,7 @@ fn unset_permits_are_reported_at_once() {
     assert_eq!(waiting.ended().0.code(), Some(0));
 }
 
-#[test]
+#[test(wire)]
 fn each_kind_explains_why_it_is_busy() {
     let server = RedisServer::start();
     let by_one: [(&[&str], &[&str], &str); 6] = [
@@ -187,7 +187,7 @@ fn each_kind_explains_why_it_is_busy() {
     });
 }
 
-#[test]
+#[test(wire)]
 fn a_name_may_begin_with_a_dash() {
     let server = RedisServer::start();
     let output = run(
@@ -198,7 +198,7 @@ fn a_name_may_begin_with_a_dash() {
     assert_eq!(code(&run(&server, &["show", "--", "-x"])), 0);
 }
 
-#[test]
+#[test(wire)]
 fn only_exclusive_locks_have_a_token() {
     let server = RedisServer::start();
     let script = "echo ${LOCKKEEPER_TOKEN-none}";
@@ -221,7 +221,7 @@ fn only_exclusive_locks_have_a_token() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn a_name_of_another_kind_is_reported() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "mine").started();
@@ -235,7 +235,7 @@ fn a_name_of_another_kind_is_reported() {
     assert_eq!(holder.ended().0.code(), Some(0));
 }
 
-#[test]
+#[test(wire)]
 fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
     let server = RedisServer::start();
     side_by_side(["redisson", "plain"], |layout| {
@@ -273,7 +273,7 @@ fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
     });
 }
 
-#[test]
+#[test(wire)]
 fn a_job_that_cannot_start_leaves_the_period_to_others() {
     let server = RedisServer::start();
     let output = run(
@@ -284,7 +284,7 @@ fn a_job_that_cannot_start_leaves_the_period_to_others() {
     assert_eq!(show(&server, "job")["state"], "free");
 }
 
-#[test]
+#[test(wire)]
 fn a_killed_job_keeps_its_period() {
     let server = RedisServer::start();
     let options = ["--at-least", "4s", "--fixed", "--lease", "2s"];

@@ -8,7 +8,7 @@ use lockkeeper_testkit::RedisServer;
 
 use super::stage::{Program, lockkeeper, preloadable, until};
 
-#[test]
+#[test(wire)]
 fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     // Each orphan prints its id. Half of them die of a real-time signal.
     const SCRIPT: &str = "for n in $(seq 25); do (sh -c 'echo $$' &); (sh -c 'echo $$; kill -40 $$' &); done; \
@@ -32,7 +32,7 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn a_candidate_reaps_orphans_between_its_terms() {
     let server = RedisServer::start();
     let mut command = lockkeeper(&server);

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::stage::{Background, code, lockkeeper, run, show, side_by_side, until};
 
-#[test]
+#[test(wire)]
 fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     let server = RedisServer::start();
     let program = env!("CARGO_BIN_EXE_lockkeeper");
@@ -30,7 +30,7 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     assert_eq!(show(&server, "job")["state"], "free");
 }
 
-#[test]
+#[test(wire)]
 fn a_command_that_cannot_run_frees_the_lock() {
     let server = RedisServer::start();
     for (command, expected) in [("no-such-command-anywhere", 127), ("/etc/passwd", 126)] {
@@ -42,7 +42,7 @@ fn a_command_that_cannot_run_frees_the_lock() {
     assert_eq!(code(&output), 143);
 }
 
-#[test]
+#[test(wire)]
 fn a_held_lock_is_not_acquired_in_time() {
     let server = RedisServer::start();
     side_by_side(["redisson", "plain"], |layout| {
@@ -70,7 +70,7 @@ fn a_held_lock_is_not_acquired_in_time() {
     });
 }
 
-#[test]
+#[test(wire)]
 fn a_waiting_command_starts_when_the_lock_is_freed() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").started();
@@ -82,7 +82,7 @@ fn a_waiting_command_starts_when_the_lock_is_freed() {
     assert_eq!(second.ended().0.code(), Some(0));
 }
 
-#[test]
+#[test(wire)]
 fn a_signal_while_waiting_leaves_nothing() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").started();
@@ -99,7 +99,7 @@ fn a_signal_while_waiting_leaves_nothing() {
     assert!(runtime.block_on(server.pubsub_channels()).is_empty());
 }
 
-#[test]
+#[test(wire)]
 fn a_signal_is_forwarded_and_the_lock_released() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").started();
@@ -108,7 +108,7 @@ fn a_signal_is_forwarded_and_the_lock_released() {
     assert_eq!(show(&server, "job")["state"], "free");
 }
 
-#[test]
+#[test(wire)]
 fn a_force_unlock_stops_the_holder() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &["--lease", "1500ms"], "job").started();
@@ -126,7 +126,7 @@ fn a_force_unlock_stops_the_holder() {
     assert_eq!(code(&run(&server, &["unlock", "job"])), 64, "never without --force");
 }
 
-#[test]
+#[test(wire)]
 fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &["--lease", "1200ms"], "job").started();
@@ -139,7 +139,7 @@ fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     assert!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
 }
 
-#[test]
+#[test(wire)]
 fn a_killed_program_leaves_neither_child_nor_grandchild() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
@@ -164,7 +164,7 @@ fn a_killed_program_leaves_neither_child_nor_grandchild() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn an_unreachable_server_is_69_and_bad_usage_64() {
     let server = RedisServer::start();
     let address = server.url();
@@ -190,7 +190,7 @@ fn an_unreachable_server_is_69_and_bad_usage_64() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn a_server_that_is_down_at_the_start_is_waited_for() {
     let server = RedisServer::start();
     server.stop();
@@ -221,7 +221,7 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     assert_eq!(standby.ended().0.code(), Some(143));
 }
 
-#[test]
+#[test(wire)]
 fn passwords_are_taken_and_never_shown() {
     const CANARY: &str = "canary-7f3a";
     let server = RedisServer::builder().password(CANARY).start();
@@ -262,7 +262,7 @@ fn passwords_are_taken_and_never_shown() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_password_file_is_read_for_each_connection() {
     let server = RedisServer::builder().user("job", "on >first ~* &* +@all").start();
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -284,7 +284,7 @@ async fn the_password_file_is_read_for_each_connection() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn the_command_does_not_inherit_the_servers_password() {
     const CANARY: &str = "canary-7f3a";
     let server = RedisServer::builder().password(CANARY).start();
@@ -316,7 +316,7 @@ fn the_command_does_not_inherit_the_servers_password() {
 }
 
 /// Text from the server is escaped, because a terminal would interpret control and bidirectional characters.
-#[test]
+#[test(wire)]
 fn server_data_cannot_control_the_terminal() {
     const STRANGE: &str = "\u{1b}[2J\u{9b}2J\u{202e}gnp.exe\u{7f}";
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

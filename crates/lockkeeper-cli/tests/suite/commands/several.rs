@@ -35,7 +35,7 @@ fn against<'a>(kind: &'a [&'a str]) -> &'a [&'a str] {
     }
 }
 
-#[test]
+#[test(wire)]
 fn several_names_are_taken_together() {
     let server = RedisServer::start();
     let holder = Background::start_as(&server, "run", &[], &["b", "a"]).started();
@@ -60,7 +60,7 @@ fn several_names_are_taken_together() {
     until("the other name to be free", || show(&server, "a")["state"] == "free");
 }
 
-#[test]
+#[test(wire)]
 fn of_every_kind_all_are_held_or_none() {
     for kind in KINDS {
         let server = RedisServer::start();
@@ -93,7 +93,7 @@ fn of_every_kind_all_are_held_or_none() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn a_wait_that_ends_holds_none() {
     side_by_side(KINDS, |kind| {
         let server = RedisServer::start();
@@ -113,7 +113,7 @@ fn a_wait_that_ends_holds_none() {
     });
 }
 
-#[test]
+#[test(wire)]
 fn callers_in_any_order_never_deadlock() {
     for kind in KINDS {
         let server = RedisServer::start();
@@ -131,7 +131,7 @@ fn callers_in_any_order_never_deadlock() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn each_name_has_its_own_variables() {
     let server = RedisServer::start();
     // Redisson's token keys give each name other tokens, and show the last one after the release.
@@ -159,7 +159,7 @@ fn each_name_has_its_own_variables() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn any_takes_the_name_that_is_free_or_waits_for_one() {
     let server = RedisServer::start();
     let names = ["gpu:0", "gpu:1"];
@@ -193,7 +193,7 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
     assert_eq!([first, second].map(|holder| holder.ended().0.code()), [Some(0); 2]);
 }
 
-#[test]
+#[test(wire)]
 fn options_that_do_not_suit_several_names_are_bad_usage() {
     let server = RedisServer::start();
     for (words, printed) in [

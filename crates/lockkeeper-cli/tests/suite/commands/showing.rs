@@ -5,7 +5,7 @@ use lockkeeper_testkit::RedisServer;
 use super::kinds::try_run;
 use super::stage::{Background, code, run, show, until};
 
-#[test]
+#[test(wire)]
 fn show_lists_the_participants_of_a_barrier() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -33,7 +33,7 @@ fn show_lists_the_participants_of_a_barrier() {
     assert!(show(&server, "step")["waiters"].is_null());
 }
 
-#[test]
+#[test(wire)]
 fn show_reports_objects_without_holders() {
     let server = RedisServer::start();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -70,7 +70,7 @@ fn show_reports_objects_without_holders() {
     assert_eq!(show(&server, "nothing")["state"], "free");
 }
 
-#[test]
+#[test(wire)]
 fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
     let server = RedisServer::start();
     let permit = ["--as", "permit", "--permits", "2"];
@@ -108,7 +108,7 @@ fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
 }
 
 /// Redisson 3.52.0 leaves a key behind for up to 20 seconds after each unlock, so there can be thousands.
-#[test]
+#[test(wire)]
 fn show_skips_the_unlock_latches_of_redisson() {
     let server = RedisServer::start();
     let kinds = ["mutex", "fair", "read", "write", "permit"];

@@ -6,13 +6,6 @@ use zookeeper_client::{Acls, CreateMode};
 use super::*;
 use crate::console::stage::Console;
 
-on_both_ensembles!(
-    a_single_member_is_a_warning,
-    everything_is_tried_and_nothing_is_left,
-    #[ignore = "part of ./test --consensus"]
-    failed_members_are_counted
-);
-
 /// Repeats the diagnosis until it has all `parts`, because a busy machine may cause an election at any time.
 async fn wait_for_report(url: &str, parts: &[&str]) -> String {
     wait_until(&parts.join(" "), TIMEOUT, async || {
@@ -26,6 +19,7 @@ async fn wait_for_report(url: &str, parts: &[&str]) -> String {
     .await
 }
 
+#[test(multi_thread, wire = Store::ALL)]
 async fn a_single_member_is_a_warning(store: Store) {
     let url = fresh_url(SessionStore::Consensus(store)).await;
     let report = expect(80, &url, "doctor");
@@ -44,6 +38,7 @@ async fn a_single_member_is_a_warning(store: Store) {
     .await;
 }
 
+#[test(multi_thread, wire = Store::ALL)]
 async fn everything_is_tried_and_nothing_is_left(store: Store) {
     let ensemble = Ensemble::shared(store).await;
     let root = ensemble.fresh_root();
@@ -77,6 +72,7 @@ async fn everything_is_tried_and_nothing_is_left(store: Store) {
     }
 }
 
+#[test(multi_thread, long = Store::ALL)]
 async fn failed_members_are_counted(store: Store) {
     let ensemble = Ensemble::start(store, 3).await;
     let url = ensemble.url();
@@ -106,9 +102,8 @@ async fn the_console_is_healthy(url: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
-    lockkeeper_testkit::needs!(Store::Etcd);
     let ensemble = Ensemble::builder(Store::Etcd).option("bcrypt-cost", 4).start().await;
     for line in [
         "user add root:secret",
@@ -129,9 +124,8 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
     the_console_is_healthy(&url).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
-    lockkeeper_testkit::needs!(Store::ZooKeeper);
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
     client.auth("digest", b"app:canary").await.unwrap();
@@ -145,9 +139,8 @@ async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     the_console_is_healthy(&url).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_alarm_of_etcd_is_serious() {
-    lockkeeper_testkit::needs!(Store::Etcd);
     let ensemble = Ensemble::builder(Store::Etcd)
         .option("quota-backend-bytes", 100_000)
         .start()

@@ -8,11 +8,7 @@ use crate::console::stage::Console;
 use crate::console::unlock::{send, unlock_request};
 use crate::console::watching::{next, watching};
 
-on_all_stores!(
-    a_lock_is_watched_and_unlocked_in_the_console,
-    the_health_probe_follows_the_server
-);
-
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
     let url = match store {
         SessionStore::Consensus(_) => fresh_url(store).await.replace("://", "://app:canary@"),
@@ -47,6 +43,7 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
     assert_eq!(exit_code(holder).await, Some(79));
 }
 
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn the_health_probe_follows_the_server(store: SessionStore) {
     let (url, relay) = relayed_url(store).await;
     let console = Console::at(&url, &[], &[]).await;
@@ -80,9 +77,8 @@ async fn is_shown_and_unlocked(url: &str, holder: &str) {
     assert_eq!(show(url, "job")["state"], "free");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn etcdctl_is_shown_with_its_lease() {
-    lockkeeper_testkit::needs!(Store::Etcd);
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let root = ensemble.fresh_root();
     let lock = || {
@@ -99,9 +95,8 @@ async fn etcdctl_is_shown_with_its_lease() {
     is_shown_and_unlocked(&(ensemble.url() + &root), &format!("(lease {lease:0>16})")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_nodes_of_curator_are_shown_with_session_and_address() {
-    lockkeeper_testkit::needs!(Store::ZooKeeper);
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
     for (parent, marker) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {

@@ -5,52 +5,12 @@ use serde_json::Value;
 
 use crate::console::stage::{TIMEOUT, lockkeeper, run, text};
 
-/// Defines a test that runs a case of the parent module.
-macro_rules! store_test {
-    ($(#[$attribute:meta])* $name:ident, $need:expr, $case:ident, $store:expr) => {
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        $(#[$attribute])*
-        async fn $name() {
-            lockkeeper_testkit::needs!($need);
-            super::$case($store).await;
-        }
-    };
-}
-
-/// Runs each named case on etcd and ZooKeeper. Attributes apply to ZooKeeper, whose servers are slow to start.
-macro_rules! on_both_ensembles {
-    ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {$(
-        mod $case {
-            use super::Store::{Etcd, ZooKeeper};
-            store_test!(etcd, Etcd, $case, Etcd);
-            store_test!($(#[$attribute])* zookeeper, ZooKeeper, $case, ZooKeeper);
-        }
-    )*};
-}
-
-/// Runs each named case on each [`SessionStore`].
-macro_rules! on_all_stores {
-    ($($case:ident),* $(,)?) => {$(
-        mod $case {
-            use super::SessionStore::{Consensus, Postgres};
-            use super::Store::{Etcd, ZooKeeper};
-            store_test!(etcd, Etcd, $case, Consensus(Etcd));
-            store_test!(zookeeper, ZooKeeper, $case, Consensus(ZooKeeper));
-            store_test!(postgres, lockkeeper_testkit::Need::Postgres, $case, Postgres);
-        }
-    )*};
-}
-
 mod doctor;
 mod inspecting;
 mod postgres;
 mod running;
 
-#[derive(Clone, Copy)]
-enum SessionStore {
-    Consensus(Store),
-    Postgres,
-}
+use lockkeeper_testkit::SessionStore;
 
 /// A URL on the shared server, whose names no other test uses.
 async fn fresh_url(store: SessionStore) -> String {

@@ -1,12 +1,11 @@
 //! What only PostgreSQL has: roles, the schema, a pooler and standbys.
 
-use lockkeeper_testkit::{Need, PgBouncer, Replication, needs};
+use lockkeeper_testkit::{PgBouncer, Replication};
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
-    needs!(Need::Postgres);
     let server = PostgresServer::start().await;
     server.sql("CREATE ROLE app LOGIN").await;
     let base = server.url().replace("postgres@", "app@");
@@ -34,9 +33,8 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_password_is_used_but_neither_printed_nor_inherited() {
-    needs!(Need::Postgres);
     let rules = "host all all 127.0.0.1/32 scram-sha-256";
     let server = PostgresServer::builder().access_rules(rules).start().await;
     server.sql("ALTER ROLE postgres PASSWORD 'canary'").await;
@@ -58,9 +56,8 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
-    needs!(Need::Postgres);
     let server = PostgresServer::builder().setting("fsync", "on").start().await;
     let report: Value = serde_json::from_str(&expect(0, &server.url(), "doctor --json")).unwrap();
     let found = &report["servers"][0];
@@ -82,9 +79,8 @@ async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
     expect(0, &url, "run job -- true");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
-    needs!(Need::PgBouncer);
     let url = PgBouncer::shared().await.fresh_url();
     let mut holder = start(&url, "run job");
     let first = token(&mut holder).await;

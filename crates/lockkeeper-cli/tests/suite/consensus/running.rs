@@ -9,15 +9,7 @@ use super::*;
 use crate::console::stage::Console;
 use crate::console::watching::{next, watching};
 
-on_all_stores!(
-    every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked,
-    unlocking_a_writer_spares_the_readers_that_waited,
-    a_killed_leader_is_replaced_after_its_lease,
-    the_command_is_stopped_when_the_server_goes_silent,
-    an_orderly_end_leaves_the_cooldown_but_no_session,
-    a_period_counts_if_the_command_started_however_it_ends,
-);
-
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: SessionStore) {
     let url = fresh_url(store).await;
     for (name, first, second) in [
@@ -42,6 +34,7 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
     assert_contains(&expect(64, &url, "run --layout plain job -- true"), "Redis");
 }
 
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) {
     let url = fresh_url(store).await;
     let _writer = holding(&url, "run --as write prices").await;
@@ -57,6 +50,7 @@ async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) 
     assert_eq!(exit_code(reader).await, Some(0));
 }
 
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     let url = fresh_url(store).await;
     let mut lasting = holding(&with_parameter(&url, "session-timeout=10m"), "run --lease 3s lasting").await;
@@ -83,6 +77,7 @@ async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     assert_eq!(exit_code(standby).await, Some(0));
 }
 
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore) {
     let (url, relay) = relayed_url(store).await;
     let holder = holding(&url, "run --lease 3s job").await;
@@ -90,6 +85,7 @@ async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore)
     assert_eq!(exit_code(holder).await, Some(79));
 }
 
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_period_counts_if_the_command_started_however_it_ends(store: SessionStore) {
     let url = fresh_url(store).await;
     expect(127, &url, "run --at-least 1h job -- no-such-command-anywhere");
@@ -101,6 +97,7 @@ async fn a_period_counts_if_the_command_started_however_it_ends(store: SessionSt
     expect(75, &url, "run --at-least 1h job -- true");
 }
 
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: SessionStore) {
     let SessionStore::Consensus(store) = store else {
         let server = PostgresServer::start().await;

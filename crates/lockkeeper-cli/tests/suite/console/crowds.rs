@@ -31,7 +31,7 @@ fn is_answered(authority: &str) -> bool {
         && response.starts_with("HTTP/1.1 200 ")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn clients_that_never_read_shut_nobody_out() {
     let server = RedisServer::start();
     let console = Console::start(&server, &[]).await;
@@ -41,7 +41,7 @@ async fn clients_that_never_read_shut_nobody_out() {
 }
 
 /// Another site can request the page any number of times, for example through links or images.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn requests_of_other_sites_do_not_end_an_open_page() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
@@ -54,7 +54,7 @@ async fn requests_of_other_sites_do_not_end_an_open_page() {
     assert_eq!(response.status, 200, "{response:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn wrong_tokens_do_not_fill_the_log() {
     const TRIES: u64 = 40;
     let server = RedisServer::start();
@@ -85,7 +85,7 @@ async fn wrong_tokens_do_not_fill_the_log() {
 }
 
 /// Without truncation, any client that can write a key could make each page load megabytes per second.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn huge_strings_are_truncated_before_they_are_sent() {
     let server = RedisServer::start();
     let long = "x".repeat(300_000);

@@ -4,7 +4,7 @@ use super::stage::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, begin, execute, r
 use lockkeeper_testkit::RedisServer;
 use std::io::{BufRead, BufReader};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn every_kind_is_listed_without_full_owner_ids() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
@@ -50,7 +50,7 @@ async fn every_kind_is_listed_without_full_owner_ids() {
     assert_eq!(console.request("GET", "/assets/../Cargo.toml", &[], None).status, 404);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn changes_are_streamed_and_responses_have_security_headers() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--pattern", "order:*"]).await;
@@ -90,7 +90,7 @@ async fn changes_are_streamed_and_responses_have_security_headers() {
 }
 
 /// Cross-site requests and DNS rebinding.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn other_sites_are_refused() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--host", "ops.example"]).await;
@@ -131,7 +131,7 @@ async fn other_sites_are_refused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_password_protects_every_path() {
     let server = RedisServer::start();
     let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
@@ -159,7 +159,7 @@ async fn the_password_protects_every_path() {
 }
 
 /// Accepted options lead to the next check, which refuses the short token. So nothing ever listens.
-#[test]
+#[test(wire)]
 fn a_public_address_requires_a_password_and_tls() {
     let nowhere = "redis://127.0.0.1:1";
     let started = |words: &[&str], password: Option<&str>| {
@@ -191,7 +191,7 @@ fn a_public_address_requires_a_password_and_tls() {
     assert_eq!(started(&["--console-password-file", "/nowhere"], None).0, Some(64));
 }
 
-#[test]
+#[test(wire)]
 fn short_secrets_and_missing_files_are_refused() {
     let server = RedisServer::start();
     for variable in ["LOCKKEEPER_CONSOLE_PASSWORD", "LOCKKEEPER_CONSOLE_TOKEN"] {
@@ -227,7 +227,7 @@ fn short_secrets_and_missing_files_are_refused() {
     assert_eq!(output.status.code(), Some(64), "{output:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn it_ends_with_an_open_page() {
     let server = RedisServer::start();
     let mut console = Console::start(&server, &[]).await;

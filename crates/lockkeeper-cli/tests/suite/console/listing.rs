@@ -18,7 +18,7 @@ pub(crate) fn listed(url: &str, words: &[&str]) -> BTreeMap<String, Value> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_holder_is_named_before_and_after_its_crash() {
     let server = RedisServer::start();
     let mut process = holder(&server, &["--lease", "10m"], "job").await;
@@ -37,7 +37,7 @@ async fn a_holder_is_named_before_and_after_its_crash() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_waiter_is_named() {
     let server = RedisServer::start();
     let _holder = holder(&server, &[], "job").await;
@@ -56,7 +56,7 @@ async fn a_waiter_is_named() {
     waiting.abort();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn redisson_objects_are_listed_with_their_kind() {
     let started = std::time::Instant::now();
     let server = RedisServer::start();
@@ -113,7 +113,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
     assert_eq!(run(&server.url(), &["ls", ""]).status.code(), Some(64));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_name_cannot_draw_on_the_terminal() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "a\u{1b}[2J\nb", JAVA, "1"]).await;
@@ -124,7 +124,7 @@ async fn a_name_cannot_draw_on_the_terminal() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn every_master_of_a_cluster_is_listed() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.expect("a cluster");

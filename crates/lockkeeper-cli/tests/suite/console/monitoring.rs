@@ -11,7 +11,7 @@ fn gauge(text: &str, name: &str, pattern: &str) -> Option<f64> {
     Some(value.parse().expect("a number"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn probes_need_no_password_and_follow_the_server() {
     let server = RedisServer::start();
     let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
@@ -28,7 +28,7 @@ async fn probes_need_no_password_and_follow_the_server() {
     wait_until("the probe recovers", TIMEOUT, async || status("/health") == 200).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
@@ -67,7 +67,7 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_failed_scan_does_not_look_like_a_server_without_locks() {
     let server = RedisServer::builder()
         .user("app", "on >secret ~app:* &* +@all -scan")

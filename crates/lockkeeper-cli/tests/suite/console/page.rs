@@ -47,7 +47,7 @@ async fn is_gone(browser: &Browser, selector: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn locks_are_seen_as_they_change_and_markup_is_text() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
@@ -109,7 +109,7 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
     assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_lock_of_another_process_is_freed_by_force() {
     let server = RedisServer::start();
     let mut victim = holder(&server, &["--lease", "3s"], "nightly-report").await;
@@ -158,7 +158,7 @@ async fn a_lock_of_another_process_is_freed_by_force() {
     assert!(complaints.len() == 1 && complaints[0].contains("403"), "{complaints:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn an_unreachable_server_is_not_shown_as_empty() {
     let server = RedisServer::builder().append_only().start();
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
@@ -188,7 +188,7 @@ async fn an_unreachable_server_is_not_shown_as_empty() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     let server = RedisServer::start();
     let fill = "for n = 10000, 19999 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";
@@ -255,7 +255,7 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn it_is_reached_over_tls_with_a_password() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;

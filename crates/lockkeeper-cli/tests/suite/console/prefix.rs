@@ -97,26 +97,26 @@ async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&Re
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_printed_rule_works_on_one_server() {
     let server = RedisServer::start();
     the_printed_rule_works(&server.url_for_db(1), "prefix={shop}:&quarantine=1m", &[&server]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_printed_rule_works_on_a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
     the_printed_rule_works(&cluster.url(), "prefix=shop:", &Vec::from_iter(cluster.nodes())).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_printed_rule_works_behind_sentinels() {
     let group = ReplicatedGroup::start().await;
     let url = with_parameters(&group.url(), "replicas=1");
     the_printed_rule_works(&url, "prefix=shop:", &Vec::from_iter(group.nodes())).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_printed_rule_works_on_a_quorum() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let hosts = servers.each_ref().map(|server| server.address().to_string());
@@ -124,7 +124,7 @@ async fn the_printed_rule_works_on_a_quorum() {
     the_printed_rule_works(&url, "prefix=shop:", &servers.each_ref()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_confined_operator_sees_names_without_the_prefix() {
     let server = RedisServer::start();
     let url = confine(&with_parameters(&server.url(), "prefix=shop:"), &[&server]).await;

@@ -151,7 +151,7 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     (web, workers, deploys, backup, importer)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_shop_is_readable_by_day_at_night_and_on_a_phone() {
     let Some(browser) = Browser::open(DESK).await else {
         return;

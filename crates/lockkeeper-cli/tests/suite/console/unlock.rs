@@ -55,7 +55,7 @@ pub(crate) fn records(console: &Console) -> Vec<Value> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     let server = RedisServer::start();
     let mut victim = holder(&server, &["--lease", "3s"], "job").await;
@@ -89,7 +89,7 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     assert!(!console.errors().contains(&console.token));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn every_kind_that_is_held_can_be_freed() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
@@ -119,7 +119,7 @@ async fn every_kind_that_is_held_can_be_freed() {
     assert!(exists(&server, "counted").await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_invalid_request_unlocks_nothing() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
@@ -206,7 +206,7 @@ async fn an_invalid_request_unlocks_nothing() {
 }
 
 /// The lock may change hands between the listing and the click. The new holder keeps it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_new_holder_is_not_unlocked() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
@@ -222,7 +222,7 @@ async fn a_new_holder_is_not_unlocked() {
 }
 
 /// A name or a reason cannot forge a line of the audit log.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_audit_record_is_always_one_line() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job\n\"x\"", JAVA, "1"]).await;
@@ -236,7 +236,7 @@ async fn an_audit_record_is_always_one_line() {
     assert!(!console.errors().contains('\u{1b}'));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_console_that_only_reads_frees_nothing() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
@@ -249,7 +249,7 @@ async fn a_console_that_only_reads_frees_nothing() {
     assert!(exists(&server, "job").await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_token_can_be_chosen() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job", JAVA, "1"]).await;

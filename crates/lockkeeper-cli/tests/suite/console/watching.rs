@@ -16,7 +16,7 @@ pub(crate) async fn next(process: &mut Process) -> (String, Value) {
     (line["change"].as_str().expect("a change").to_owned(), line)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn each_change_is_printed_until_an_interrupt() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
@@ -48,7 +48,7 @@ fn interrupt(process: &Process) {
     kill(pid, Signal::SIGINT).expect("it runs");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn it_outlives_an_outage_of_the_server() {
     let server = RedisServer::builder().append_only().start();
     let mut watch = watching(&server.url(), &["--json"]);
@@ -69,7 +69,7 @@ async fn it_outlives_an_outage_of_the_server() {
 }
 
 /// On a terminal, `watch` redraws the alternate screen, and restores the previous content on exit.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_terminal_is_redrawn_and_restored() {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
     use std::io::Read;

@@ -8,7 +8,7 @@ mod clock;
 mod inspect;
 mod timeline;
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 pub(crate) mod tests;
 
 use std::fmt;
@@ -92,7 +92,7 @@ impl EmbeddedEngine {
     }
 
     /// Subscribes to a channel by its name.
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     pub(crate) fn listen(&self, channel: &str) -> Subscription {
         self.signals.subscribe(channel)
     }

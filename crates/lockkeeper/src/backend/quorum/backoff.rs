@@ -62,7 +62,7 @@ impl ContentionBackoff {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -192,7 +192,7 @@ impl OwnerStates {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
     use crate::base::clock::Moment;

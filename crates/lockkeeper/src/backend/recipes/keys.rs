@@ -240,7 +240,7 @@ fn is_read_hold(key: &str) -> bool {
     parts.is_some_and(|(start, number)| start.ends_with(":rwlock_timeout") && number.parse::<u64>().is_ok())
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::name_of;
 

@@ -21,7 +21,7 @@ pub(crate) mod mutex;
 mod number;
 pub(crate) mod plain_mutex;
 mod rwlock;
-#[cfg(test)]
+#[cfg(all(test, repository))]
 pub(crate) mod samples;
 #[cfg(feature = "redis")]
 pub(crate) mod script;

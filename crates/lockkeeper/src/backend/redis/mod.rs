@@ -38,9 +38,9 @@ mod splitting;
 mod steps;
 pub(crate) mod uptime;
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod script_tests;
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 
 use std::fmt;
@@ -108,7 +108,7 @@ impl RedisEngine {
     }
 
     /// Creates an engine and connects.
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     pub(crate) async fn connect(
         config: RedisConfig,
         clock: Arc<dyn Clock>,

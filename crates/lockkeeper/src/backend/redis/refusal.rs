@@ -191,7 +191,7 @@ fn tls_cause(config: &RedisConfig, error: &RedisError) -> Option<Cause> {
         .cause(&config.server(), shared.downcast_ref()?)
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -166,7 +166,7 @@ fn microseconds(at: Moment) -> i64 {
     i64::try_from(at.as_nanos() / 1000).unwrap_or(i64::MAX)
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

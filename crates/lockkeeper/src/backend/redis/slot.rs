@@ -71,7 +71,7 @@ fn common_slot(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {
     slots.all(|slot| slot == Some(first)).then_some(first)
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

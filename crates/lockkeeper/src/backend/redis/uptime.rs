@@ -73,7 +73,7 @@ fn parse(info: &Value, now: Moment) -> Option<ServerRun> {
     })
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

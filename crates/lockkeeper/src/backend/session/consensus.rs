@@ -203,7 +203,7 @@ fn report_unavailable(error: &str, out: &mut Findings) {
         .remedy("Start the member if it is down. If it runs, check the network and the cause above.");
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

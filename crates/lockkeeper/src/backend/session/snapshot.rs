@@ -250,7 +250,7 @@ pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), o
     kept
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

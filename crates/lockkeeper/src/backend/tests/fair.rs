@@ -163,7 +163,9 @@ async fn redis(server: &RedisServer) -> Arc<dyn Engine> {
 }
 
 /// The test vectors of Redisson's fair lock that apply to our waiters.
-async fn the_queue_has_redissons_layout(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn the_queue_has_redissons_layout(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     assert!(queue.is_granted(1).await);
     queue.assert_queue(&[]).await;
@@ -202,7 +204,9 @@ async fn the_queue_has_redissons_layout(engine: Arc<dyn Engine>) {
 }
 
 /// Rule 9 of the layout: a head that leaves while the lock is free wakes the next waiter in the same step.
-async fn a_head_that_gives_up_a_free_lock_wakes_the_next(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
@@ -217,7 +221,9 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(engine: Arc<dyn Engine>
 }
 
 /// A waiter that finds the lock free wakes the head, and limits its timeout to one grace.
-async fn a_head_that_does_not_come_is_hurried_once(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
@@ -236,7 +242,9 @@ async fn a_head_that_does_not_come_is_hurried_once(engine: Arc<dyn Engine>) {
 }
 
 /// A message without a receiver goes to the next waiter.
-async fn a_disconnected_head_is_skipped(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_disconnected_head_is_skipped(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
@@ -247,7 +255,9 @@ async fn a_disconnected_head_is_skipped(engine: Arc<dyn Engine>) {
     heard(&next, seen).await;
 }
 
-async fn a_release_hands_off_to_the_head_alone(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_release_hands_off_to_the_head_alone(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let waiters = queue.held_with([100, 200, 300]).await;
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 0 });
@@ -262,14 +272,18 @@ async fn a_release_hands_off_to_the_head_alone(engine: Arc<dyn Engine>) {
     assert_eq!(queue.acquire(100, true).await, Acquired::granted(grant.first_token, 1));
 }
 
-async fn a_disconnected_head_gets_no_handoff(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_disconnected_head_gets_no_handoff(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     assert!(queue.is_granted(1).await && !queue.is_granted(100).await);
     queue.release(1).await;
     queue.assert_queue(&[(100, 35_000)]).await;
 }
 
-async fn an_outside_subscriber_prevents_the_handoff(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn an_outside_subscriber_prevents_the_handoff(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let outside = queue.engine.subscribe(&queue.target, &Topic::CHANGE);
     outside.channel().becomes_live().await;
@@ -279,7 +293,9 @@ async fn an_outside_subscriber_prevents_the_handoff(engine: Arc<dyn Engine>) {
 }
 
 /// The process of callers 100 to 199 stays subscribed, but never reacts.
-async fn a_silent_process_loses_all_entries_after_one_grace(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let waiters = queue.held_with([100, 200, 101, 201, 102, 103, 202]).await;
     queue.release(1).await;
@@ -300,7 +316,9 @@ async fn a_silent_process_loses_all_entries_after_one_grace(engine: Arc<dyn Engi
     assert_eq!(queue.inspect().await.holders[0].owner, owner(103).as_str());
 }
 
-async fn a_process_that_polls_keeps_its_other_entries(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_process_that_polls_keeps_its_other_entries(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let _waiters = queue.held_with([2, 100, 3]).await;
     queue.release(1).await;
@@ -312,7 +330,9 @@ async fn a_process_that_polls_keeps_its_other_entries(engine: Arc<dyn Engine>) {
 }
 
 /// Each grant to a Redisson waiter subtracts five minutes from all timeouts, and may come before the next poll.
-async fn a_waiter_behind_peers_is_extended_before_their_grants(engine: Arc<dyn Engine>) {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+async fn a_waiter_behind_peers_is_extended_before_their_grants(side: Side) {
+    let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let _waiters = queue.held_with([100, 101, 90, 91, 102]).await;
     queue.release(1).await;
@@ -321,37 +341,26 @@ async fn a_waiter_behind_peers_is_extended_before_their_grants(engine: Arc<dyn E
     queue.assert_queue(&[(90, 35_000), (91, 40_000), (102, extended)]).await;
 }
 
-macro_rules! on_both_engines {
-    ($($case:ident),* $(,)?) => {
-        mod embedded { $(
-            #[tokio::test]
-            async fn $case() { super::$case(std::sync::Arc::new(super::EmbeddedEngine::new())).await; }
-        )* }
-        mod redis { $(
-            #[tokio::test]
-            async fn $case() {
-                let server = super::RedisServer::start();
-                super::$case(super::redis(&server).await).await;
-            }
-        )* }
-    };
+#[derive(Clone, Copy, Debug)]
+enum Side {
+    Embedded,
+    Redis,
 }
 
-on_both_engines!(
-    the_queue_has_redissons_layout,
-    a_head_that_gives_up_a_free_lock_wakes_the_next,
-    a_head_that_does_not_come_is_hurried_once,
-    a_disconnected_head_is_skipped,
-    a_release_hands_off_to_the_head_alone,
-    a_disconnected_head_gets_no_handoff,
-    an_outside_subscriber_prevents_the_handoff,
-    a_silent_process_loses_all_entries_after_one_grace,
-    a_process_that_polls_keeps_its_other_entries,
-    a_waiter_behind_peers_is_extended_before_their_grants,
-);
+impl Side {
+    async fn start(self) -> (Arc<dyn Engine>, Option<RedisServer>) {
+        match self {
+            Self::Embedded => (Arc::new(EmbeddedEngine::new()), None),
+            Self::Redis => {
+                let server = RedisServer::start();
+                (redis(&server).await, Some(server))
+            }
+        }
+    }
+}
 
 /// The number of commands for a grant and for a poll does not grow with the queue.
-#[tokio::test]
+#[test(wire)]
 async fn a_turn_takes_few_commands_however_many_wait() {
     let server = RedisServer::start();
     let queue = FairQueueStage::on(redis(&server).await);

@@ -17,7 +17,7 @@ mod poll_order;
 mod registry;
 mod revocation;
 mod state;
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 mod waiter;
 
@@ -265,7 +265,7 @@ impl WaitQueue {
         lock(&self.state).users()
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     pub(crate) fn is_releasing(&self) -> bool {
         lock(&self.state).is_releasing()
     }

@@ -15,7 +15,7 @@ use crate::fixture::ms;
 
 /// Participants leave at any point while connections are cut, in rounds with and without an action. No wait may hang,
 /// and no round may admit more participants than the barrier has.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn participants_die_at_every_point() {
     const PARTIES: u32 = 3;
     let server = RedisServer::start();

@@ -20,7 +20,7 @@ enum Fault {
 
 /// Slot migrations and manual failovers lose no lock. A master that dies, or is frozen until it is replaced, may lose
 /// grants that were not yet replicated.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     let cluster = RedisCluster::start(3, true).await;
     let mut names = Vec::new();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Process, Replication, boot_time_ns, needs};
+use lockkeeper_testkit::{PgBouncer, PostgresServer, Process, Replication, boot_time_ns};
 use tokio::time::sleep;
 
 use super::checker::Promise;
@@ -80,9 +80,8 @@ impl Clients {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn no_holds_overlap_when_the_server_behind_a_pooler_crashes() {
-    needs!(Need::PgBouncer);
     let server = PostgresServer::start().await;
     let (pooler, mut run) = (PgBouncer::start(&server, 8).await, Run::new(jobs(), PATIENCE));
     let mut clients = Clients::start(&mut run, &[server.url(), pooler.url(), pooler.url()]).await;
@@ -93,9 +92,8 @@ async fn no_holds_overlap_when_the_server_behind_a_pooler_crashes() {
 }
 
 /// The deposed primary keeps running, and one keeper knows no other server.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn no_holds_overlap_in_a_failover_to_a_synchronous_standby() {
-    needs!(Need::Postgres);
     let primary = PostgresServer::start().await;
     let standby = primary.start_standby(Replication::Synchronous).await;
     let (one, two, mut run) = (primary.address(), standby.address(), Run::new(jobs(), PATIENCE));

@@ -26,18 +26,18 @@ enum Fault {
     CrashServer,
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn redisson() {
     run("redisson").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn plain() {
     run("plain").await;
 }
 
 /// Several kinds of lock on each name, and several ways to wait.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn kinds() {
     run("kinds").await;
 }

@@ -23,12 +23,12 @@ enum Fault {
     RestartMinority,
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn three_nodes() {
     run(Bed::quorum(3, Layout::Redisson)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn five_nodes() {
     run(Bed::quorum(5, Layout::Plain)).await;
 }

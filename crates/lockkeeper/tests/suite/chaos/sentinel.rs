@@ -25,7 +25,7 @@ enum Fault {
 }
 
 /// Without confirmation there may be two holders at once, but only around a failover, and never with one token.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn every_overlap_is_explained_by_a_failover() {
     run("", |failovers| Promise::ExclusionButFor {
         failovers,
@@ -34,7 +34,7 @@ async fn every_overlap_is_explained_by_a_failover() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn with_all_replicas_confirming_nothing_overlaps() {
     run("&replicas=2", |_| Promise::Exclusion).await;
 }

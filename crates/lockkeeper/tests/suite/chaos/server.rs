@@ -21,23 +21,6 @@ enum Fault {
     BecomeReplica,
 }
 
-macro_rules! repeating {
-    ($($test:ident: $fault:ident,)*) => {$(
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $test() { run(Fault::$fault).await; }
-    )*};
-}
-
-repeating! {
-    connections_are_cut_again_and_again: CutConnections,
-    scripts_are_forgotten_again_and_again: FlushScripts,
-    data_is_lost_again_and_again: FlushData,
-    the_server_freezes_repeatedly: Freeze,
-    the_server_is_restarted_empty_again_and_again: RestartEmpty,
-    memory_runs_out_again_and_again: RunOutOfMemory,
-    the_server_becomes_a_replica_again_and_again: BecomeReplica,
-}
-
 /// Sends each line as a command, with a pause after it.
 pub(super) async fn send(server: &RedisServer, lines: &[&str], pause_ms: u64) {
     for line in lines {
@@ -78,7 +61,8 @@ pub(super) async fn keeper(server: &RedisServer) -> Keeper {
         .unwrap()
 }
 
-async fn run(fault: Fault) {
+#[test(multi_thread, long = [Fault::CutConnections, Fault::FlushScripts, Fault::FlushData, Fault::Freeze, Fault::RestartEmpty, Fault::RunOutOfMemory, Fault::BecomeReplica])]
+async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
     let loses_data = matches!(fault, Fault::FlushData | Fault::RestartEmpty);
     let job = Job::new(ms(3_000), Some(ms(4_000)));
     let jobs = vec![

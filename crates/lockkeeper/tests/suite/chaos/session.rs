@@ -11,12 +11,6 @@ use super::job::{HOT, Job, SEMAPHORE, Work};
 use crate::faults::session::members::{MemberFault, quick_to_elect, url_from};
 use crate::fixture::{PATIENCE, ms};
 
-crate::faults::session::on_both_stores!(
-    no_holds_overlap_when_the_leader_is_killed,
-    #[ignore = "takes minutes"]
-    no_holds_overlap_whichever_member_fails,
-);
-
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
@@ -28,10 +22,12 @@ enum Fault {
     AllKilled,
 }
 
+#[test(multi_thread, long = Store::ALL)]
 async fn no_holds_overlap_when_the_leader_is_killed(store: Store) {
     run(store, &[Fault::Lasting(MemberFault::Killed, 0)]).await;
 }
 
+#[test(multi_thread, long = Store::ALL)]
 async fn no_holds_overlap_whichever_member_fails(store: Store) {
     let mut faults = Vec::new();
     for length in [Fault::Lasting, Fault::Passing] {

@@ -9,25 +9,12 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Stage;
+use super::Stages;
 use super::multi::{NAMES, is_free};
-use super::{Stage, on_both_engines, on_every_topology};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
-on_both_engines!(
-    a_hundred_callers_get_one_name_each,
-    callers_start_at_different_names,
-    the_only_free_one_of_1024_is_found_at_once,
-    a_release_of_any_name_wakes_a_waiter,
-    a_name_whose_holder_crashed_is_found,
-    waiters_share_their_reads_and_are_quiet,
-    more_callers_than_names_take_turns,
-    a_holder_that_locks_again_at_once_starves_no_waiter,
-    a_standing_queue_starves_no_waiter,
-    a_call_that_fails_leaves_nothing,
-    names_are_checked_before_anything_is_sent,
-);
-
-on_every_topology!(quorum: a_release_of_any_name_wakes_a_waiter);
+const STAGES: Stages = Stages::ONE_LAYOUT;
 
 fn numbered(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("id:{number}")).collect()
@@ -52,6 +39,7 @@ async fn falls_quiet(keeper: &Keeper, least: u64) {
     quiet.await.expect("a quiet keeper");
 }
 
+#[test(on = STAGES)]
 async fn a_hundred_callers_get_one_name_each(stage: Stage) {
     let (keepers, names) = (join_all((0..4).map(|_| stage.keeper())).await, numbered(100));
     let mut callers = JoinSet::new();
@@ -65,6 +53,7 @@ async fn a_hundred_callers_get_one_name_each(stage: Stage) {
     assert_eq!(found.holders[0].owner, guards[0].owner());
 }
 
+#[test(on = STAGES)]
 async fn callers_start_at_different_names(stage: Stage) {
     let (keeper, mut chosen) = (stage.keeper().await, BTreeSet::new());
     for _ in 0..20 {
@@ -74,6 +63,7 @@ async fn callers_start_at_different_names(stage: Stage) {
     assert!(chosen.len() > 5, "{chosen:?}");
 }
 
+#[test(on = STAGES)]
 async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
     let _held = hold_all(&other, &names[1..]).await;
@@ -91,6 +81,7 @@ async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let names = numbered(6);
@@ -110,6 +101,7 @@ async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
     let _held = hold_all(&other, &names[1..]).await;
@@ -119,6 +111,7 @@ async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
     assert_eq!(guard.name(), "id:0");
 }
 
+#[test(on = STAGES)]
 async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     // On sessions each name has a watch, which is slow in a build without optimization.
     let names = numbered(if stage.has_sessions() { 128 } else { 1_024 });
@@ -146,6 +139,7 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     assert_eq!(guard.name(), "id:0");
 }
 
+#[test(on = STAGES)]
 async fn more_callers_than_names_take_turns(stage: Stage) {
     let keepers = join_all((0..3).map(|_| stage.keeper())).await;
     let users = NAMES.map(|_| tokio::sync::Mutex::new(0));
@@ -167,6 +161,7 @@ async fn more_callers_than_names_take_turns(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
     let _held = hold_all(&other, &names[1..]).await;
@@ -185,6 +180,7 @@ async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
     rival.abort();
 }
 
+#[test(on = STAGES)]
 async fn a_standing_queue_starves_no_waiter(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
     let _held = hold_all(&other, &names[1..]).await;
@@ -202,6 +198,7 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
     assert_eq!(guard.name(), "id:0");
 }
 
+#[test(on = STAGES)]
 async fn a_call_that_fails_leaves_nothing(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let _held = other.multi_mutex(NAMES).lock().await.unwrap();
@@ -230,6 +227,7 @@ async fn a_call_that_fails_leaves_nothing(stage: Stage) {
     assert_eq!(soon("the end", waiting).await.unwrap().unwrap_err(), Error::Closed);
 }
 
+#[test(on = STAGES)]
 async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();

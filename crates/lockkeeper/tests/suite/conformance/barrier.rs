@@ -7,27 +7,12 @@ use lockkeeper::{Barrier, BarrierRound, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    participants_of_all_processes_meet,
-    inspection_reports_waiters_and_broken_rounds,
-    no_participant_continues_before_all_have_arrived,
-    rounds_follow_each_other_and_rise,
-    a_barrier_of_one_never_waits,
-    the_last_arrival_runs_the_action_before_the_barrier_opens,
-    an_arrival_during_the_action_joins_the_next_round,
-    a_waiting_participant_outlives_its_lease,
-    a_zero_limit_is_one_attempt,
-    another_number_of_participants_is_reported,
-    a_name_of_another_kind_is_reported,
-    other_kinds_refuse_the_name_of_a_barrier,
-    bad_arguments_are_refused_before_anything_is_sent,
-);
-
-on_every_topology!(participants_of_all_processes_meet);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 type Waiting = JoinHandle<Result<BarrierRound, Error>>;
 
@@ -66,6 +51,7 @@ pub(super) async fn seen_by(stage: &Stage, processes: usize, name: &str, parties
     barriers
 }
 
+#[test(on = STAGES.core())]
 async fn participants_of_all_processes_meet(stage: Stage) {
     let barriers = seen_by(&stage, 3, "meet", 6).await;
     let mut parties = JoinSet::new();
@@ -87,6 +73,7 @@ async fn participants_of_all_processes_meet(stage: Stage) {
     assert!(found.holders.is_empty());
 }
 
+#[test(on = STAGES)]
 async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let barriers = seen_by(&stage, 2, "looked at", 3).await;
     let keeper = stage.keeper().await;
@@ -106,6 +93,7 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     assert_eq!((found.counts, found.waiting), (counts(0, 1), Vec::new()));
 }
 
+#[test(on = STAGES)]
 async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     let barriers = seen_by(&stage, 2, "all", 3).await;
     let first = coming(&barriers[0]);
@@ -125,6 +113,7 @@ async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn rounds_follow_each_other_and_rise(stage: Stage) {
     const PARTIES: u32 = 4;
     const ROUNDS: u64 = 25;
@@ -153,6 +142,7 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
     tokio::time::timeout(ALL_ROUNDS, parties.join_all()).await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn a_barrier_of_one_never_waits(stage: Stage) {
     let barrier = stage.keeper().await.barrier("alone", 1);
     let first = soon("a round", barrier.wait()).await.unwrap();
@@ -160,6 +150,7 @@ async fn a_barrier_of_one_never_waits(stage: Stage) {
     assert!(first.is_leader() && second.is_leader() && second.round > first.round);
 }
 
+#[test(on = STAGES)]
 async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage) {
     let barriers = seen_by(&stage, 2, "act", 3).await;
     for _ in 0..3 {
@@ -185,6 +176,7 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
     }
 }
 
+#[test(on = STAGES)]
 async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     let barriers = seen_by(&stage, 3, "full", 2).await;
     let waiting = coming(&barriers[0]);
@@ -216,6 +208,7 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
 }
 
+#[test(on = STAGES)]
 async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     let barriers = seen_by(&stage, 2, "patient", 2).await;
     let lease = stage.lasting(200);
@@ -228,6 +221,7 @@ async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
 }
 
 /// From redisson/redisson#4033.
+#[test(on = STAGES)]
 async fn a_zero_limit_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
@@ -247,6 +241,7 @@ async fn a_zero_limit_is_one_attempt(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn another_number_of_participants_is_reported(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
@@ -263,6 +258,7 @@ async fn another_number_of_participants_is_reported(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn a_name_of_another_kind_is_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("lock").lock().await.unwrap();
@@ -286,6 +282,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
     let keeper = stage.keeper().await;
     let barrier = keeper.barrier("taken", 1);
@@ -314,6 +311,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
     assert_eq!(barrier.is_broken().await, Ok(false), "nothing was changed");
 }
 
+#[test(on = STAGES)]
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();

@@ -6,25 +6,15 @@ use futures_util::future::poll_immediate;
 use lockkeeper::{Error, Keeper};
 use tokio::time::Instant;
 
+use super::Stage;
+use super::Stages;
 use super::barrier::{becomes, coming, counts, is_broken, seen_by};
-use super::{Stage, on_both_engines, on_every_topology};
+use super::capability::Capability;
 use crate::fixture::{soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    an_action_that_fails_breaks_the_barrier,
-    an_action_that_panics_breaks_the_barrier,
-    an_action_is_cancelled_when_its_round_is_broken,
-    a_wait_that_times_out_breaks_the_barrier_for_all,
-    a_dropped_wait_breaks_the_barrier_for_all,
-    a_broken_barrier_stays_so_until_it_is_reset,
-    a_reset_breaks_the_round_and_starts_a_new_one,
-    a_reset_of_an_idle_barrier_breaks_nothing,
-    closing_the_keeper_breaks_the_round_at_once,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-on_every_topology!(a_dropped_wait_breaks_the_barrier_for_all);
-
+#[test(on = STAGES)]
 async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     let barriers = seen_by(&stage, 2, "fails", 2).await;
     let waiting = coming(&barriers[0]);
@@ -35,6 +25,7 @@ async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
 
+#[test(on = STAGES)]
 async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
     let barriers = seen_by(&stage, 2, "panics", 2).await;
     let waiting = coming(&barriers[0]);
@@ -48,6 +39,7 @@ async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
     is_broken(&soon("the other", waiting).await.unwrap(), "panics");
 }
 
+#[test(on = STAGES)]
 async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     let barriers = seen_by(&stage, 2, "cancelled", 2).await;
     let waiting = coming(&barriers[0]);
@@ -67,6 +59,7 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     is_broken(&soon("the cancelled action", acting).await.unwrap(), "cancelled");
 }
 
+#[test(on = STAGES)]
 async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     let barriers = seen_by(&stage, 2, "timed", 3).await;
     let waiting = coming(&barriers[0]);
@@ -82,6 +75,7 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     is_broken(&soon("one that comes later", barriers[0].wait()).await, "timed");
 }
 
+#[test(on = STAGES.core())]
 async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
     let barriers = seen_by(&stage, 2, "dropped", 3).await;
     let (stays, goes) = (coming(&barriers[0]), coming(&barriers[1]));
@@ -93,7 +87,7 @@ async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
 }
 
 /// On one thread, a dropped participant that kept polling would block its own leave request.
-#[tokio::test]
+#[test(wire)]
 async fn a_dropped_participant_leaves_at_once() {
     let keeper = Keeper::embedded();
     for round in 0..200 {
@@ -114,7 +108,7 @@ async fn a_dropped_participant_leaves_at_once() {
 
 /// Embedded only. On Redis the keeper's thread continues the heartbeat until the process dies; see
 /// `faults::redis::processes::barrier`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     let keeper = Keeper::embedded();
     let barrier = keeper.barrier("deaf", 3);
@@ -136,6 +130,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     is_broken(&soon("the end of its lease", waiting).await.unwrap(), "deaf");
 }
 
+#[test(on = STAGES)]
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
     // Only a zero limit is sure to arrive before it leaves.
@@ -151,6 +146,7 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     assert_eq!(soon("the first", waiting).await.unwrap().unwrap().round, met.round);
 }
 
+#[test(on = STAGES)]
 async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     let barriers = seen_by(&stage, 2, "reset", 3).await;
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
@@ -167,6 +163,7 @@ async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
     let barriers = seen_by(&stage, 2, "idle", 2).await;
     barriers[0].reset().await.unwrap();
@@ -180,6 +177,7 @@ async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
     assert!(second.round > first.round);
 }
 
+#[test(on = STAGES)]
 async fn closing_the_keeper_breaks_the_round_at_once(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let stays = coming(&second.barrier("closing", 3));

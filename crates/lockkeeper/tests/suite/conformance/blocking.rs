@@ -7,7 +7,11 @@ use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Keeper, Lease, Mutex, Unlocked};
 
-use super::{Stage, on_every_stage};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
+
+const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
 /// Two keepers on one engine, created outside a runtime.
 pub(crate) struct Pair {
@@ -37,18 +41,7 @@ impl Pair {
     }
 }
 
-on_every_stage!(
-    locks_and_excludes,
-    a_thread_reenters,
-    threads_lose_no_update,
-    a_wait_ends_on_time,
-    a_movable_guard_ends_in_another_thread,
-    a_fixed_lease_ends,
-    closing_frees,
-    #[needs(OtherObjects)]
-    other_objects_are_used_by_block_on,
-);
-
+#[test(on = STAGES)]
 fn locks_and_excludes(pair: &Pair) {
     let (first, second) = pair.two("a");
     let guard = first.blocking_lock().unwrap();
@@ -61,6 +54,7 @@ fn locks_and_excludes(pair: &Pair) {
     drop(first.blocking_lock().unwrap());
 }
 
+#[test(on = STAGES)]
 fn a_thread_reenters(pair: &Pair) {
     let (first, second) = pair.two("again");
     let outer = first.blocking_lock().unwrap();
@@ -81,6 +75,7 @@ fn a_thread_reenters(pair: &Pair) {
     drop(second.blocking_try_lock().unwrap());
 }
 
+#[test(on = STAGES)]
 fn threads_lose_no_update(pair: &Pair) {
     let counter = Arc::new(AtomicU64::new(0));
     thread::scope(|scope| {
@@ -102,6 +97,7 @@ fn threads_lose_no_update(pair: &Pair) {
     assert_eq!(counter.load(Ordering::Relaxed), 120);
 }
 
+#[test(on = STAGES)]
 fn a_wait_ends_on_time(pair: &Pair) {
     let (first, second) = pair.two("on-time");
     let _guard = first.blocking_lock().unwrap();
@@ -111,6 +107,7 @@ fn a_wait_ends_on_time(pair: &Pair) {
     assert!(started.elapsed() >= pair.stage.ms(300) && started.elapsed() < pair.stage.ms(900));
 }
 
+#[test(on = STAGES)]
 fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     let (first, second) = pair.two("moved");
     let guard = first.blocking_lock().unwrap().into_async();
@@ -126,6 +123,7 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     drop(first.blocking_lock().unwrap());
 }
 
+#[test(on = STAGES)]
 fn a_fixed_lease_ends(pair: &Pair) {
     let (first, second) = pair.two("fixed");
     let guard = first.lease(Lease::fixed(pair.stage.ms(300))).blocking_lock().unwrap();
@@ -136,6 +134,7 @@ fn a_fixed_lease_ends(pair: &Pair) {
     assert_eq!(next.unlock(), Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
     let guard = first.blocking_lock().unwrap();
@@ -146,6 +145,7 @@ fn closing_frees(pair: &Pair) {
     assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
 }
 
+#[test(on = STAGES.needing(&[Capability::OtherObjects]))]
 fn other_objects_are_used_by_block_on(pair: &Pair) {
     let keeper = pair.first.clone();
     let permits = keeper.semaphore("permits");

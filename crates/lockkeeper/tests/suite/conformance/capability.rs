@@ -2,7 +2,10 @@
 
 use lockkeeper::{Error, Layout};
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+
+const STAGES: Stages = Stages::ONE_LAYOUT;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Capability {
@@ -15,10 +18,8 @@ pub(crate) enum Capability {
     RealTime,
 }
 
-on_both_engines!(a_stage_refuses_exactly_what_it_lacks);
-on_every_topology!(quorum: a_stage_refuses_exactly_what_it_lacks);
-
 /// Otherwise a wrong declaration could skip cases unnoticed.
+#[test(on = STAGES.core())]
 async fn a_stage_refuses_exactly_what_it_lacks(stage: Stage) {
     use Capability::{CountingSemaphore, FencedMutex, OtherObjects, PlainLayout};
 

@@ -1,9 +1,12 @@
 //! Runs one case on one stage.
 
+use std::sync::Arc;
+
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use lockkeeper::Layout;
-use tokio::runtime::{Builder, Runtime};
+use lockkeeper_testkit::lanes;
+use tokio::runtime::Runtime;
 
 use super::Stage;
 use super::blocking::Pair;
@@ -20,12 +23,12 @@ pub(crate) struct Setting {
 
 impl Setting {
     fn prepare(self) -> (Runtime, Stage) {
-        let runtime = if self.in_virtual_time {
-            Builder::new_current_thread().enable_all().start_paused(true).build()
+        let kind = if self.in_virtual_time {
+            lanes::Runtime::Paused
         } else {
-            Builder::new_multi_thread().worker_threads(2).enable_all().build()
+            lanes::Runtime::MultiThread
         };
-        let runtime = runtime.expect("a runtime");
+        let runtime = kind.build();
         let stage = runtime.block_on(Stage::on(self.topology, self.layout));
         (runtime, stage)
     }
@@ -53,13 +56,15 @@ impl<F: FnOnce(&Pair)> Body<Pair> for F {
     }
 }
 
+pub(super) type SharedBody = Arc<dyn Fn(Setting) + Send + Sync>;
+
 /// Runs `body` on a topology, or without one on the embedded engine. Skips it if the stage lacks what it `needs`.
-pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capability]], body: fn(Setting)) {
+pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capability]], body: &dyn Fn(Setting)) {
     let mut needs = needs.concat();
     needs.extend((layout == Layout::Plain).then_some(Capability::PlainLayout));
     if let Some(topology) = topology {
         if let Some(lacked) = needs.iter().find(|need| topology.lacks().contains(need)) {
-            return println!("skipped: {topology:?} lacks {lacked:?}");
+            return lanes::skip(format!("{} lacks {lacked:?}", topology.name()));
         }
         lockkeeper_testkit::needs!(topology);
     }

@@ -7,33 +7,18 @@ use std::time::Duration;
 use lockkeeper::{CountingSemaphore, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{ALL_ROUNDS, SOON, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(CountingSemaphore)]
-    zero_permits_succeed_at_once,
-    releases_make_permits,
-    permits_are_set_once_and_expire_with_their_ttl,
-    adding_may_go_below_zero,
-    several_releases_satisfy_a_waiter_for_several_permits,
-    adding_permits_satisfies_a_waiter_for_several,
-    a_timed_wait_ends_with_the_permits_or_on_time,
-    draining_takes_what_is_available,
-    a_release_may_ask_that_the_semaphore_is_there,
-    one_permit_loses_no_update,
-    the_largest_numbers_do_not_overflow,
-    taken_permits_stay_taken,
-    dropped_waits_take_nothing,
-    a_name_of_another_kind_is_refused,
-    inspection_reports_what_is_available,
-);
-on_every_topology!(releases_make_permits, adding_permits_satisfies_a_waiter_for_several);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
 
 async fn available(semaphore: &CountingSemaphore) -> i64 {
     semaphore.available_permits().await.unwrap()
 }
 
+#[test(on = STAGES)]
 async fn zero_permits_succeed_at_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("none");
@@ -53,6 +38,7 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
     assert_eq!(available(&semaphore).await, 0);
 }
 
+#[test(on = STAGES.core())]
 async fn releases_make_permits(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("made");
     assert!(matches!(semaphore.try_acquire(1).await, Err(Error::Busy { .. })));
@@ -67,6 +53,7 @@ async fn releases_make_permits(stage: Stage) {
     assert_eq!(available(&semaphore).await, 1);
 }
 
+#[test(on = STAGES)]
 async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("set");
@@ -88,6 +75,7 @@ async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
     assert_eq!(keeper.inspect("set").await.unwrap().kind, None);
 }
 
+#[test(on = STAGES)]
 async fn adding_may_go_below_zero(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("added");
     semaphore.add_permits(-5).await.unwrap();
@@ -102,6 +90,7 @@ async fn adding_may_go_below_zero(stage: Stage) {
     assert_eq!(available(&semaphore).await, 9);
 }
 
+#[test(on = STAGES)]
 async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
@@ -117,6 +106,7 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("addition");
@@ -131,6 +121,7 @@ async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     assert_eq!(available(&here).await, 0);
 }
 
+#[test(on = STAGES)]
 async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("timed");
@@ -156,6 +147,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     assert_eq!(soon("a long wait", waiting).await.unwrap(), Ok(()));
 }
 
+#[test(on = STAGES)]
 async fn draining_takes_what_is_available(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("drained");
     assert_eq!(semaphore.drain_permits().await, Ok(0));
@@ -166,6 +158,7 @@ async fn draining_takes_what_is_available(stage: Stage) {
     assert_eq!(semaphore.drain_permits().await, Ok(0));
 }
 
+#[test(on = STAGES)]
 async fn a_release_may_ask_that_the_semaphore_is_there(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("there");
     assert_eq!(semaphore.release_if_exists(2).await, Ok(false));
@@ -175,6 +168,7 @@ async fn a_release_may_ask_that_the_semaphore_is_there(stage: Stage) {
     assert_eq!(available(&semaphore).await, 3);
 }
 
+#[test(on = STAGES)]
 async fn one_permit_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     keepers[0]
@@ -208,6 +202,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
     assert_eq!(available(&keepers[1].counting_semaphore("counter")).await, 1);
 }
 
+#[test(on = STAGES)]
 async fn the_largest_numbers_do_not_overflow(stage: Stage) {
     const MOST: u32 = i32::MAX.cast_unsigned();
     let keepers = [stage.keeper().await, stage.keeper().await];
@@ -241,6 +236,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
 }
 
 /// Acquired permits have no owner. Dropping the handle or closing the keeper does not release them.
+#[test(on = STAGES)]
 async fn taken_permits_stay_taken(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let there = second.counting_semaphore("taken");
@@ -252,6 +248,7 @@ async fn taken_permits_stay_taken(stage: Stage) {
 }
 
 /// From hexcowboy/rslock#30.
+#[test(on = STAGES)]
 async fn dropped_waits_take_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("dropped");
@@ -281,6 +278,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn a_name_of_another_kind_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
@@ -304,6 +302,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     guard.unlock().await.expect("the lock is as it was");
 }
 
+#[test(on = STAGES)]
 async fn inspection_reports_what_is_available(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("told");

@@ -79,7 +79,7 @@ async fn crowds(keeper: Keeper) {
     assert!(keeper.close().await.unconfirmed.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn nobody_of_a_thousand_is_forgotten_on_redis() {
     let server = RedisServer::start();
     // On a busy machine some callers wait long for a reply. That must not fail this test.
@@ -87,7 +87,7 @@ async fn nobody_of_a_thousand_is_forgotten_on_redis() {
     crowds(keeper.connect(&server.url()).await.unwrap()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn nobody_of_a_thousand_is_forgotten_on_the_embedded_engine() {
     crowds(Keeper::embedded()).await;
 }

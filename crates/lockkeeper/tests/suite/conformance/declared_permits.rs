@@ -5,18 +5,14 @@ use std::time::Duration;
 use lockkeeper::{Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
-use super::{Stage, on_both_engines};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::soon;
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    an_acquire_creates_and_restores_the_total,
-    a_lower_total_takes_no_permit_from_its_holder,
-    a_higher_total_wakes_the_waiters,
-    waiters_with_different_totals_do_not_wake_each_other,
-    an_impossible_declaration_changes_nothing,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
+#[test(on = STAGES)]
 async fn an_acquire_creates_and_restores_the_total(stage: Stage) {
     let keeper = stage.keeper().await;
     let stored = keeper.semaphore("declared");
@@ -36,7 +32,7 @@ async fn an_acquire_creates_and_restores_the_total(stage: Stage) {
     assert_eq!(total_after_use().await, 5);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_new_handle_costs_no_extra_request() {
     let keeper = lockkeeper::Keeper::embedded();
     for total in [2, 2, 3] {
@@ -46,6 +42,7 @@ async fn a_new_handle_costs_no_extra_request() {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
     let old = stage.keeper().await.semaphore("shrinks").permits(5);
     let new = stage.keeper().await.semaphore("shrinks").permits(2);
@@ -61,6 +58,7 @@ async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
     assert_eq!(new.available_permits().await, Ok(0));
 }
 
+#[test(on = STAGES)]
 async fn a_higher_total_wakes_the_waiters(stage: Stage) {
     let (keeper, undeclared) = (stage.keeper().await, stage.keeper().await.semaphore("grows"));
     let _first = keeper.semaphore("grows").permits(1).acquire().await.unwrap();
@@ -74,6 +72,7 @@ async fn a_higher_total_wakes_the_waiters(stage: Stage) {
     drop(soon("the waiter", waiter).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
     let (one, other, wait) = (stage.keeper().await, stage.keeper().await, Duration::from_millis(200));
     let _held = one.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
@@ -85,6 +84,7 @@ async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
     assert!(one.round_trips() - before < 20);
 }
 
+#[test(on = STAGES)]
 async fn an_impossible_declaration_changes_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     for (total, wanted) in [(0, 1), (2, 3), (u32::MAX, 1)] {

@@ -211,7 +211,7 @@ fn fastrand_micros(polls: usize) -> u64 {
     [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400][polls % 9]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn nothing_stays_taken_on_redis() {
     let server = RedisServer::start();
     let (keeper, other) = (
@@ -232,7 +232,7 @@ async fn nothing_stays_taken_on_redis() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn nothing_stays_taken_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();

@@ -7,27 +7,14 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{SOON, soon, spawn};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    one_candidate_leads_and_the_next_follows,
-    candidates_take_turns_and_terms_rise,
-    any_client_can_read_the_leader,
-    an_observation_reports_each_change,
-    an_observation_sees_a_leader_that_died,
-    a_cancelled_campaign_leaves_nothing,
-    a_leader_learns_that_it_was_deposed,
-    an_election_and_a_lock_refuse_each_other,
-    candidate_values_are_arbitrary_within_limits,
-    a_closing_keeper_ends_its_terms_and_observations,
-);
-on_every_topology!(
-    one_candidate_leads_and_the_next_follows,
-    an_observation_reports_each_change
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
+#[test(on = STAGES.core())]
 async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let leadership = first.election("jobs").candidate("one").campaign().await.unwrap();
@@ -46,6 +33,7 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     assert_eq!((leader.candidate.as_str(), leader.term), ("two", next.token()));
 }
 
+#[test(on = STAGES)]
 async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     const CANDIDATES: usize = 4;
     const TERMS: usize = 5;
@@ -75,6 +63,7 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     assert!(terms.is_sorted_by(|one, next| one < next), "{terms:?}");
 }
 
+#[test(on = STAGES)]
 async fn any_client_can_read_the_leader(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     assert_eq!(second.election("known").leader().await, Ok(None));
@@ -96,6 +85,7 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     assert_eq!(second.election("known").leader().await, Ok(None));
 }
 
+#[test(on = STAGES.core())]
 async fn an_observation_reports_each_change(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut observation = second.election("observed").observe();
@@ -129,6 +119,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
     assert_eq!(leader.term, after.token());
 }
 
+#[test(on = STAGES)]
 async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = stage.ms(800);
@@ -157,6 +148,7 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     assert_eq!(leader.await.term, next.token());
 }
 
+#[test(on = STAGES)]
 async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let leadership = first.election("cancelled").campaign().await.unwrap();
@@ -174,6 +166,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     assert_eq!(first.election("cancelled").leader().await, Ok(None));
 }
 
+#[test(on = STAGES)]
 async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(stage.lasting(300));
@@ -187,6 +180,7 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     assert_eq!(next.state(), HoldState::Held);
 }
 
+#[test(on = STAGES)]
 async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
     let keeper = stage.keeper().await;
     let wrong = |outcome: Result<(), Error>, wanted: &str, found: &str| match outcome {
@@ -227,6 +221,7 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
     let keeper = stage.keeper().await;
     let longest = "x".repeat(1024);
@@ -250,6 +245,7 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
     );
 }
 
+#[test(on = STAGES)]
 async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let leadership = first.election("closed").campaign().await.unwrap();

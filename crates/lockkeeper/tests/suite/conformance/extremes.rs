@@ -8,7 +8,7 @@ use lockkeeper_testkit::RedisServer;
 use crate::fixture::{soon, spawn};
 
 /// With an infinite re-check interval, only signals wake a waiter.
-#[tokio::test]
+#[test(wire)]
 async fn a_recheck_without_end_is_one() {
     let server = RedisServer::start();
     let patient = || Keeper::builder().recheck(Duration::MAX);
@@ -53,7 +53,7 @@ async fn waits(holder: &Keeper, waiter: &Keeper) {
 }
 
 /// Every engine treats infinite limits as very long ones.
-#[tokio::test]
+#[test(wire)]
 async fn limits_without_end_are_long_ones() {
     let server = RedisServer::start();
     let endless = || {

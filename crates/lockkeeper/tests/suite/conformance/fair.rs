@@ -6,30 +6,12 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    a_fair_lock_excludes_and_frees,
-    callers_of_all_processes_are_served_in_arrival_order,
-    a_try_overtakes_nobody,
-    a_wait_that_ends_leaves_the_queue,
-    a_dropped_wait_leaves_the_queue,
-    a_holder_whose_lease_ends_needs_no_message,
-    a_zero_wait_is_one_attempt_and_does_not_enqueue,
-    queue_entries_last_as_long_as_the_wait,
-    short_waits_do_not_postpone_other_entries,
-    waiters_are_served_in_order_when_leases_expire,
-    a_counter_under_a_fair_lock_loses_no_update,
-    a_forced_unlock_wakes_the_next,
-    closing_the_keeper_frees_the_lock_and_leaves_the_queue,
-    a_fair_lock_has_no_plain_layout,
-);
-on_every_topology!(
-    a_fair_lock_excludes_and_frees,
-    callers_of_all_processes_are_served_in_arrival_order
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
     until(&format!("{count} queued"), async || {
@@ -49,6 +31,7 @@ fn locking(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>>
     spawn(async move { mutex.lock().await })
 }
 
+#[test(on = STAGES.core())]
 async fn a_fair_lock_excludes_and_frees(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("order:1").lock().await.unwrap();
@@ -67,6 +50,7 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES.core())]
 async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
     let guard = keepers[0].fair_mutex("served").lock().await.unwrap();
@@ -91,6 +75,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
     queued(&keepers[0], "served", 0).await;
 }
 
+#[test(on = STAGES)]
 async fn a_try_overtakes_nobody(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("try").lock().await.unwrap();
@@ -117,6 +102,7 @@ async fn a_try_overtakes_nobody(stage: Stage) {
     .await;
 }
 
+#[test(on = STAGES)]
 async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("timed").lock().await.unwrap();
@@ -133,6 +119,7 @@ async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
+#[test(on = STAGES)]
 async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("dropped").lock().await.unwrap();
@@ -155,6 +142,7 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 }
 
 /// From redisson/redisson#3730.
+#[test(on = STAGES)]
 async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = stage.ms(400);
@@ -176,6 +164,7 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     );
 }
 
+#[test(on = STAGES)]
 async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mutex = second.fair_mutex("zero").wait(Duration::ZERO);
@@ -189,6 +178,7 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
 }
 
 /// The lock is held for longer than the grace period, so the waiter must keep extending its queue entry.
+#[test(on = STAGES)]
 async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let grace = Duration::from_secs(2);
     let (first, second) = (
@@ -217,6 +207,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
 
 /// An entry expires at most one grace period per queue position after the lock does, however many waiters leave.
 /// From redisson/redisson#1104.
+#[test(on = STAGES)]
 async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
@@ -245,6 +236,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
 }
 
 /// Every caller lets its short lease expire instead of unlocking.
+#[test(on = STAGES)]
 async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));
@@ -274,6 +266,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     assert_eq!(*served.lock().unwrap(), (0..6).collect::<Vec<_>>());
 }
 
+#[test(on = STAGES)]
 async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
     let counter = Arc::new(Mutex::new((0_u32, false)));
@@ -302,6 +295,7 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
     queued(&keepers[0], "counter", 0).await;
 }
 
+#[test(on = STAGES)]
 async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
@@ -314,6 +308,7 @@ async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     assert_eq!(first.force_unlock("forced").await, Ok(false));
 }
 
+#[test(on = STAGES)]
 async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _held = first.fair_mutex("held").lock().await.unwrap();
@@ -331,6 +326,7 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     held.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn a_fair_lock_has_no_plain_layout(stage: Stage) {
     let mutex = stage.keeper().await.fair_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.lock().await, "layout: a fair mutex");

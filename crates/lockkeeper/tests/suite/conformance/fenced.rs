@@ -1,23 +1,14 @@
 use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{soon, spawn};
 
-on_both_engines!(
-    #[needs(FencedMutex)]
-    fenced_locks_exclude_and_their_tokens_rise,
-    #[needs(FencedMutex)]
-    a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens,
-    #[needs(FencedMutex)]
-    the_plain_layout_has_no_fenced_mutex,
-    a_spin_mutex_excludes_and_waits_by_asking,
-);
-on_every_topology!(
-    fenced_locks_exclude_and_their_tokens_rise,
-    a_spin_mutex_excludes_and_waits_by_asking
-);
+const STAGES: Stages = Stages::ONE_LAYOUT;
 
+#[test(on = STAGES.needing(&[Capability::FencedMutex]).core())]
 async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut last = None;
@@ -35,6 +26,7 @@ async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.needing(&[Capability::FencedMutex]))]
 async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut last = None;
@@ -49,11 +41,13 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
     }
 }
 
+#[test(on = STAGES.needing(&[Capability::FencedMutex]))]
 async fn the_plain_layout_has_no_fenced_mutex(stage: Stage) {
     let mutex = stage.keeper().await.fenced_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.try_lock().await, "layout: a fenced mutex");
 }
 
+#[test(on = STAGES.core())]
 async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.spin_mutex("spin").lock().await.unwrap();

@@ -3,16 +3,14 @@
 use lockkeeper::{Error, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
 
-use super::{Stage, on_both_engines};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    one_permit_is_released_by_its_id,
-    all_permits_are_released,
-    an_unknown_holder_changes_nothing,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
+#[test(on = STAGES)]
 async fn one_permit_is_released_by_its_id(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let semaphore = keeper.semaphore("one").lease(Lease::renewed(stage.ms(1_000)));
@@ -34,6 +32,7 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
     assert_eq!(semaphore.available_permits().await, Ok(2));
 }
 
+#[test(on = STAGES)]
 async fn all_permits_are_released(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
     let semaphore = keeper.semaphore("all").lease(Lease::renewed(stage.ms(1_000)));
@@ -56,6 +55,7 @@ async fn all_permits_are_released(stage: Stage) {
     again.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn an_unknown_holder_changes_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("none");

@@ -5,33 +5,12 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
-use super::{Stage, on_every_stage, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{SOON, ms, soon, spawn, until};
 
-on_every_stage!(
-    #![needs(OtherObjects)]
-    a_run_keeps_others_out_for_its_least_time,
-    a_run_longer_than_its_least_time_frees_at_once,
-    one_of_many_begins,
-    a_dropped_or_cancelled_run_starts_the_cooldown,
-    a_waiter_that_saw_the_run_starts_after_its_cooldown,
-    an_overlong_run_is_cancelled_and_starts_the_cooldown,
-    a_guard_that_outlives_its_lease_keeps_the_period,
-    a_lost_run_can_still_be_abandoned,
-    no_renewal_shortens_the_period,
-    a_renewed_run_starts_the_cooldown_too,
-    the_old_run_cannot_change_the_cooldown,
-    only_force_ends_a_cooldown_early,
-    a_withdrawn_run_does_not_count,
-    a_waiter_starts_when_the_cooldown_expires,
-    closing_the_keeper_starts_the_cooldown,
-    bad_times_and_other_kinds_are_reported,
-);
-on_every_topology!(
-    a_run_keeps_others_out_for_its_least_time,
-    a_run_longer_than_its_least_time_frees_at_once,
-    a_guard_that_outlives_its_lease_keeps_the_period
-);
+const STAGES: Stages = Stages::BOTH_LAYOUTS.needing(&[Capability::OtherObjects]);
 
 const LEAST: Duration = Duration::from_millis(700);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -55,6 +34,7 @@ async fn begin(job_lock: &JobLock) -> Instant {
     began
 }
 
+#[test(on = STAGES.core())]
 async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     // All requests up to the last refusal must fit into this time.
@@ -84,6 +64,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     assert!(next - before >= least, "{:?}", next - before);
 }
 
+#[test(on = STAGES.core())]
 async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for least in [Duration::ZERO, Duration::from_millis(20)] {
@@ -98,6 +79,7 @@ async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn one_of_many_begins(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
     for round in 0..20 {
@@ -114,6 +96,7 @@ async fn one_of_many_begins(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let other = job_lock(&stage, &second, "dropped");
@@ -140,6 +123,7 @@ async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     assert!(begin(&other).await - before >= LEAST);
 }
 
+#[test(on = STAGES)]
 async fn a_waiter_that_saw_the_run_starts_after_its_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (job, other) = (job_lock(&stage, &first, "job"), job_lock(&stage, &second, "job"));
@@ -152,6 +136,7 @@ async fn a_waiter_that_saw_the_run_starts_after_its_cooldown(stage: Stage) {
     assert!(began - before >= LEAST);
 }
 
+#[test(on = STAGES)]
 async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
@@ -177,6 +162,7 @@ async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);
 }
 
+#[test(on = STAGES.core())]
 async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = |keeper| job_lock(&stage, keeper, "overdue").at_least(HOUR).at_most(2 * LEAST);
@@ -193,6 +179,7 @@ async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
     is_none("a run after the drop", &job(&second)).await;
 }
 
+#[test(on = STAGES)]
 async fn a_lost_run_can_still_be_abandoned(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "unused").at_least(HOUR).at_most(2 * LEAST);
@@ -202,6 +189,7 @@ async fn a_lost_run_can_still_be_abandoned(stage: Stage) {
     begin(&job_lock(&stage, &second, "unused")).await;
 }
 
+#[test(on = STAGES)]
 async fn no_renewal_shortens_the_period(stage: Stage) {
     let keeper = stage.keeper().await;
     let job = job_lock(&stage, &keeper, "extended").at_least(HOUR);
@@ -211,6 +199,7 @@ async fn no_renewal_shortens_the_period(stage: Stage) {
     stage.check_ttl(found.holders[0].time_left, HOUR / 2..=HOUR);
 }
 
+#[test(on = STAGES)]
 async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
@@ -225,6 +214,7 @@ async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {
     assert!(next - before >= 5 * LEAST, "{:?}", next - before);
 }
 
+#[test(on = STAGES)]
 async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
     let keeper = stage.keeper().await;
     let job = job_lock(&stage, &keeper, "late").at_least(SOON);
@@ -241,6 +231,7 @@ async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
     assert!(!format!("{found:?}").contains(&owner));
 }
 
+#[test(on = STAGES)]
 async fn only_force_ends_a_cooldown_early(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "forced").at_least(SOON);
@@ -249,6 +240,7 @@ async fn only_force_ends_a_cooldown_early(stage: Stage) {
     assert!(job.try_start().await.unwrap().is_some());
 }
 
+#[test(on = STAGES)]
 async fn a_withdrawn_run_does_not_count(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "taken back").at_least(SOON);
@@ -258,6 +250,7 @@ async fn a_withdrawn_run_does_not_count(stage: Stage) {
     assert!(next.is_some());
 }
 
+#[test(on = STAGES)]
 async fn a_waiter_starts_when_the_cooldown_expires(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
@@ -273,6 +266,7 @@ async fn a_waiter_starts_when_the_cooldown_expires(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn closing_the_keeper_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
@@ -287,6 +281,7 @@ async fn closing_the_keeper_starts_the_cooldown(stage: Stage) {
     assert!(begin(&job_lock(&stage, &second, "closed")).await - before >= LEAST);
 }
 
+#[test(on = STAGES)]
 async fn bad_times_and_other_kinds_are_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let day = Duration::from_secs(24 * 3600);

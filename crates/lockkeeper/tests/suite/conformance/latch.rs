@@ -6,29 +6,12 @@ use futures_util::FutureExt;
 use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
 use tokio::task::JoinHandle;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{SOON, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    it_counts_down_to_zero_and_no_further,
-    the_count_is_set_once_and_a_removed_latch_is_none,
-    #[needs(RealTime)]
-    every_local_waiter_continues_with_the_last_count_down,
-    as_many_count_downs_as_waiters_open_it_for_all,
-    a_timed_wait_ends_with_the_latch_or_on_time,
-    a_zero_wait_is_one_check,
-    a_removed_latch_ends_waits_with_a_result_of_its_own,
-    a_wait_outlives_a_latch_that_is_set_again,
-    a_name_of_another_kind_is_refused,
-    a_name_that_cannot_be_used_is_reported_by_the_first_call,
-    closing_ends_waits,
-    inspection_reports_the_count,
-);
-on_every_topology!(
-    it_counts_down_to_zero_and_no_further,
-    as_many_count_downs_as_waiters_open_it_for_all
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Starts a wait, which is polled once before this returns.
 fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
@@ -62,6 +45,7 @@ async fn all_sleep(stage: &Stage, keeper: &Keeper, name: &str, before: u64, wait
     .await;
 }
 
+#[test(on = STAGES.core())]
 async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("steps");
@@ -78,6 +62,7 @@ async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("once"), second.latch("once"));
@@ -93,6 +78,7 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
 }
 
 /// Five async waiters and two blocking ones, in one process. From redisson/redisson#5349.
+#[test(on = STAGES.needing(&[Capability::RealTime]))]
 async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("all"), second.latch("all"));
@@ -115,6 +101,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     const MANY: u32 = 40;
     let (first, second) = (stage.keeper().await, stage.keeper().await);
@@ -141,6 +128,7 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     assert_eq!(latch.count().await, Ok(0));
 }
 
+#[test(on = STAGES)]
 async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let latch = first.latch("timed");
@@ -162,6 +150,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
 }
 
 /// From redisson/redisson#4033.
+#[test(on = STAGES)]
 async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
@@ -173,6 +162,7 @@ async fn a_zero_wait_is_one_check(stage: Stage) {
     assert_eq!(keeper.round_trips() - before, 1);
 }
 
+#[test(on = STAGES)]
 async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let latch = first.latch("removed");
@@ -189,6 +179,7 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
 }
 
 /// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
+#[test(on = STAGES)]
 async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));
@@ -211,6 +202,7 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn a_name_of_another_kind_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
@@ -235,6 +227,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     assert_eq!(latch.count().await, Ok(1));
 }
 
+#[test(on = STAGES)]
 async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("a{b");
@@ -242,6 +235,7 @@ async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) 
     assert!(matches!(latch.wait().await, Err(Error::Invalid { what: "name", .. })));
 }
 
+#[test(on = STAGES)]
 async fn closing_ends_waits(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("closing");
@@ -254,6 +248,7 @@ async fn closing_ends_waits(stage: Stage) {
     assert_eq!(latch.count_down().await, Err(Error::Closed));
 }
 
+#[test(on = STAGES)]
 async fn inspection_reports_the_count(stage: Stage) {
     let keeper = stage.keeper().await;
     keeper.latch("told").try_set_count(4).await.unwrap();

@@ -6,29 +6,11 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, Token, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
 use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
 
-on_both_engines!(
-    all_names_are_locked_and_freed,
-    of_many_callers_one_gets_all_and_the_others_nothing,
-    a_busy_name_keeps_the_others_free_and_is_reported,
-    a_waiter_is_woken_by_whichever_name_frees_last,
-    a_single_lock_waits_for_the_set_that_has_it,
-    callers_of_one_set_take_turns,
-    overlapping_sets_all_finish_and_lose_no_update,
-    tokens_of_each_name_rise_across_holders,
-    a_zero_wait_is_one_full_attempt,
-    a_wait_that_ends_or_is_dropped_holds_nothing,
-    a_name_of_another_kind_is_reported_by_its_name,
-    run_gives_the_tokens_and_frees,
-    names_are_checked_before_anything_is_sent,
-);
-
-on_every_topology!(quorum:
-    all_names_are_locked_and_freed,
-    a_waiter_is_woken_by_whichever_name_frees_last
-);
+const STAGES: Stages = Stages::ONE_LAYOUT;
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -55,6 +37,7 @@ pub(super) async fn waiting(
     waiting
 }
 
+#[test(on = STAGES.core())]
 async fn all_names_are_locked_and_freed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let several = first.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(10)));
@@ -81,6 +64,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let mut callers = JoinSet::new();
@@ -103,6 +87,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     );
 }
 
+#[test(on = STAGES)]
 async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for busy in NAMES {
@@ -121,6 +106,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
     let first = stage.keeper().await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
@@ -141,6 +127,7 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.multi_mutex(NAMES).lock().await.unwrap();
@@ -156,6 +143,7 @@ async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn callers_of_one_set_take_turns(stage: Stage) {
     let keeper = stage.keeper().await;
     let inside = Arc::new(AtomicU64::new(0));
@@ -180,6 +168,7 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
     tokio::time::timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn overlapping_sets_all_finish_and_lose_no_update(stage: Stage) {
     overlap([stage.keeper().await, stage.keeper().await, stage.keeper().await]).await;
 }
@@ -237,6 +226,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     }
 }
 
+#[test(on = STAGES)]
 async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut last: [Option<Token>; 3] = [None; 3];
@@ -265,6 +255,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
 }
 
 /// From redisson/redisson#4033.
+#[test(on = STAGES)]
 async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mutex = first.multi_mutex(NAMES).wait(Duration::ZERO);
@@ -274,6 +265,7 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn a_wait_that_ends_or_is_dropped_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
@@ -296,6 +288,7 @@ async fn a_wait_that_ends_or_is_dropped_holds_nothing(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (_other, kind): (Box<dyn Send>, _) = if stage.has_sessions() {
@@ -319,6 +312,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     assert!(second.inspect("b").await.unwrap().is_held());
 }
 
+#[test(on = STAGES)]
 async fn run_gives_the_tokens_and_frees(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = keeper.multi_mutex(["x", "y"]);
@@ -339,6 +333,7 @@ async fn run_gives_the_tokens_and_frees(stage: Stage) {
     assert!(is_free(&keeper, "x").await && is_free(&keeper, "y").await);
 }
 
+#[test(on = STAGES)]
 async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();

@@ -10,26 +10,13 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::Stages;
+use super::capability::Capability;
 use super::multi::{NAMES, becomes_free, is_free};
-use super::{GONE, Stage, on_both_engines, on_every_topology};
+use super::{GONE, Stage};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
-on_both_engines!(
-    #[needs(OtherObjects)]
-    members_of_every_kind_are_held_together,
-    a_busy_member_leaves_the_others_free,
-    the_loss_of_one_member_cancels_carried_work,
-    the_earliest_deadline_counts_and_all_are_extended,
-    a_call_that_is_dropped_at_any_point_leaves_nothing,
-    crowds_in_opposite_orders_all_finish,
-    #[needs(OtherObjects)]
-    a_set_gets_members_that_are_never_free,
-    mutexes_of_one_keeper_share_a_request,
-    one_lock_through_two_keepers_is_an_error,
-    members_are_checked_before_anything_is_sent,
-);
-
-on_every_topology!(quorum: a_busy_member_leaves_the_others_free);
+const STAGES: Stages = Stages::ONE_LAYOUT;
 
 /// One keeper for each of [`NAMES`], and one more.
 async fn keepers(stage: &Stage) -> ([Keeper; 3], Keeper) {
@@ -46,6 +33,7 @@ async fn is_awaited(keeper: &Keeper, name: &str) -> bool {
     !keeper.inspect(name).await.unwrap().waiting.is_empty()
 }
 
+#[test(on = STAGES.needing(&[Capability::OtherObjects]))]
 async fn members_of_every_kind_are_held_together(stage: Stage) {
     let ([first, second, third], other) = keepers(&stage).await;
     let all = MultiLock::new()
@@ -73,6 +61,7 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
     assert!(tokens.iter().all(|(name, token)| again.token(name) > Some(*token)));
 }
 
+#[test(on = STAGES.core())]
 async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let all = spread(&keepers);
@@ -108,6 +97,7 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let all = spread(&keepers).lease(Lease::renewed(stage.ms(1_500)));
@@ -129,6 +119,7 @@ async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let fixed = |seconds| Lease::fixed(Duration::from_secs(seconds));
@@ -145,6 +136,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
     assert!(guard.remaining() > Duration::from_secs(12));
 }
 
+#[test(on = STAGES)]
 async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let (all, blocker) = (spread(&keepers), other.mutex("c").lock().await.unwrap());
@@ -164,6 +156,7 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
     drop(soon("all of them", all.lock()).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
     let (inside, mut callers) = (Arc::new(tokio::sync::Mutex::new(())), Vec::new());
     for caller in 0..6 {
@@ -193,6 +186,7 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
 }
 
 /// A fair mutex with a queue refuses every attempt that does not wait.
+#[test(on = STAGES.needing(&[Capability::OtherObjects]))]
 async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
@@ -211,6 +205,7 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     soon("the end of the load", join_all(load)).await;
 }
 
+#[test(on = STAGES)]
 async fn mutexes_of_one_keeper_share_a_request(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let all = keeper
@@ -226,6 +221,7 @@ async fn mutexes_of_one_keeper_share_a_request(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let twice = first.multi_mutex(["a", "b"]).mutex(second.mutex("b"));
@@ -234,6 +230,7 @@ async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
     becomes_free(&first, "b").await;
 }
 
+#[test(on = STAGES)]
 async fn members_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let (before, one) = (keeper.round_trips(), || MultiLock::new().mutex(keeper.mutex("a")));

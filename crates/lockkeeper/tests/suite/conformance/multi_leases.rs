@@ -4,19 +4,14 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 
+use super::Stages;
 use super::multi::{NAMES, becomes_free, is_free, waiting};
-use super::{GONE, Stage, on_both_engines};
+use super::{GONE, Stage};
 use crate::fixture::soon;
 
-on_both_engines!(
-    a_dropped_guard_frees_all,
-    a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all,
-    extending_lengthens_all,
-    one_name_lost_is_the_loss_of_all,
-    a_release_reports_missing_names_and_frees_the_others,
-    closing_frees_all,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT;
 
+#[test(on = STAGES)]
 async fn a_dropped_guard_frees_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     drop(first.multi_mutex(NAMES).lock().await.unwrap());
@@ -26,6 +21,7 @@ async fn a_dropped_guard_frees_all(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = stage.ms(1_000);
@@ -58,6 +54,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     ));
 }
 
+#[test(on = STAGES)]
 async fn extending_lengthens_all(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(2)));
@@ -71,6 +68,7 @@ async fn extending_lengthens_all(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(stage.ms(900));
@@ -86,6 +84,7 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for missing in NAMES {
@@ -108,6 +107,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn closing_frees_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.multi_mutex(NAMES).lock().await.unwrap();

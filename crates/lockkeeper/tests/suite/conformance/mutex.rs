@@ -6,37 +6,13 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::Instant;
 
-use super::{GONE, Stage, on_every_stage, on_every_topology};
+use super::Stages;
+use super::{GONE, Stage};
 use crate::fixture::{SOON, soon};
 
-on_every_stage!(
-    locks_excludes_and_frees,
-    tokens_rise_across_processes,
-    a_dropped_guard_frees_the_lock,
-    a_try_after_a_drop_succeeds,
-    a_counter_under_the_lock_loses_no_update,
-    a_fixed_lease_ends_and_the_holder_knows,
-    a_renewed_lease_outlives_its_length,
-    extending_keeps_a_fixed_lease,
-    a_forced_unlock_frees_and_is_reported,
-    max_hold_ends_a_renewed_lease,
-    inspection_reports_the_holder,
-    closing_frees_what_is_held,
-    run_returns_the_value_and_releases,
-    run_cancels_the_work_when_the_hold_is_lost,
-    bad_arguments_are_refused_before_anything_is_sent,
-);
-on_every_topology!(quorum:
-    locks_excludes_and_frees,
-    tokens_rise_across_processes,
-    a_counter_under_the_lock_loses_no_update,
-    a_fixed_lease_ends_and_the_holder_knows,
-    a_renewed_lease_outlives_its_length,
-    a_forced_unlock_frees_and_is_reported,
-    inspection_reports_the_holder,
-    closing_frees_what_is_held,
-);
+const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
+#[test(on = STAGES.core())]
 async fn locks_excludes_and_frees(stage: Stage) {
     let (first, second) = stage.two("order:1001").await;
     let guard = soon("the lock", first.lock()).await.unwrap();
@@ -51,6 +27,7 @@ async fn locks_excludes_and_frees(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES.core())]
 async fn tokens_rise_across_processes(stage: Stage) {
     let (first, second) = stage.two("{orders}:tokens").await;
     let mut last = None;
@@ -63,6 +40,7 @@ async fn tokens_rise_across_processes(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_dropped_guard_frees_the_lock(stage: Stage) {
     let (first, second) = stage.two("dropped").await;
     drop(first.lock().await.unwrap());
@@ -71,6 +49,7 @@ async fn a_dropped_guard_frees_the_lock(stage: Stage) {
     drop(soon("the lock dropped by the other", first.lock()).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn a_try_after_a_drop_succeeds(stage: Stage) {
     let (first, _) = stage.two("drop-and-try").await;
     for _ in 0..50 {
@@ -78,6 +57,7 @@ async fn a_try_after_a_drop_succeeds(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let counter = Arc::new(AtomicU64::new(0));
@@ -111,6 +91,7 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
     assert_eq!(counter.load(Ordering::Relaxed), 16 * 25);
 }
 
+#[test(on = STAGES.core())]
 async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     let (first, second) = stage.two("fixed").await;
     let started = Instant::now();
@@ -132,6 +113,7 @@ async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES.core())]
 async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
     let lease = Lease::renewed(stage.ms(900));
@@ -142,6 +124,7 @@ async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn extending_keeps_a_fixed_lease(stage: Stage) {
     let (first, second) = stage.two("extended").await;
     let lease = stage.lasting(400);
@@ -159,6 +142,7 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES.core())]
 async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let (first, second) = (stage.mutex(&keeper, "forced"), stage.mutex(&other, "forced"));
@@ -181,6 +165,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
         .unwrap();
 }
 
+#[test(on = STAGES)]
 async fn max_hold_ends_a_renewed_lease(stage: Stage) {
     let (first, second) = stage.two("hung").await;
     // Long enough to survive a stall of the machine, so that only `max_hold` ends the hold.
@@ -198,6 +183,7 @@ async fn max_hold_ends_a_renewed_lease(stage: Stage) {
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }
 
+#[test(on = STAGES.core())]
 async fn inspection_reports_the_holder(stage: Stage) {
     let keeper = stage.keeper().await;
     let other = stage.keeper().await;
@@ -217,6 +203,7 @@ async fn inspection_reports_the_holder(stage: Stage) {
     assert!(!other.inspect("seen").await.unwrap().is_held());
 }
 
+#[test(on = STAGES.core())]
 async fn closing_frees_what_is_held(stage: Stage) {
     let keeper = stage.keeper().await;
     let other = stage.keeper().await;
@@ -240,12 +227,14 @@ async fn closing_frees_what_is_held(stage: Stage) {
     ));
 }
 
+#[test(on = STAGES)]
 async fn run_returns_the_value_and_releases(stage: Stage) {
     let (first, second) = stage.two("run").await;
     let token = first.run(|hold| async move { hold.token() }).await.unwrap();
     assert!(second.try_lock().await.unwrap().token() > token);
 }
 
+#[test(on = STAGES)]
 async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     let (first, _) = stage.two("run-lost").await;
     let ran = first
@@ -255,6 +244,7 @@ async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
 }
 
+#[test(on = STAGES)]
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();

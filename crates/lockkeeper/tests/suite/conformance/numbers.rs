@@ -6,17 +6,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, ObjectKind, Unlocked};
 
-use super::{Stage, on_both_engines, on_every_topology};
-
-on_both_engines!(
-    #![needs(OtherObjects)]
-    calls_of_another_kind_are_refused_and_change_nothing,
-    held_permits_are_no_other_number,
-    a_name_is_free_for_another_kind_once_it_is_given_up,
-    #[needs(PlainLayout)]
-    a_plain_mutex_is_no_number,
-);
-on_every_topology!(calls_of_another_kind_are_refused_and_change_nothing);
+use super::Stage;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Number {
@@ -24,7 +14,11 @@ enum Number {
     Counting,
     Latch,
 }
+use super::Stages;
+use super::capability::Capability;
 use Number::{Counting, Latch, Semaphore};
+
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 const ALL: [Number; 3] = [Semaphore, Counting, Latch];
 
@@ -132,6 +126,7 @@ impl Number {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn calls_of_another_kind_are_refused_and_change_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     for there in offered(&stage, ALL) {
@@ -146,6 +141,7 @@ async fn calls_of_another_kind_are_refused_and_change_nothing(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn held_permits_are_no_other_number(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("held");
@@ -161,6 +157,7 @@ async fn held_permits_are_no_other_number(stage: Stage) {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
     let keeper = stage.keeper().await;
     for before in offered(&stage, ALL) {
@@ -184,6 +181,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.needing(&[Capability::PlainLayout]))]
 async fn a_plain_mutex_is_no_number(stage: Stage) {
     let keeper = stage.keeper().await;
     for there in ALL {

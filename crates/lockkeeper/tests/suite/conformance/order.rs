@@ -4,13 +4,11 @@ use std::pin::Pin;
 
 use lockkeeper::{Error, Keeper};
 
-use super::{Stage, on_both_engines};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    an_attempt_after_a_drop_succeeds_across_kinds,
-    readers_writers_permits_and_leaders_are_ordered_behind_a_drop,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 type Taken<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Send>, Error>> + Send + 'a>>;
 
@@ -47,6 +45,7 @@ async fn take_turns(keeper: &Keeper, ways: &[Way]) {
     }
 }
 
+#[test(on = STAGES)]
 async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
     let mut ways = Vec::from(ways! {
         "mutex": |keeper| keeper.mutex("a").try_lock().await?;
@@ -62,6 +61,7 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
     take_turns(&stage.keeper().await, &ways).await;
 }
 
+#[test(on = STAGES)]
 async fn readers_writers_permits_and_leaders_are_ordered_behind_a_drop(stage: Stage) {
     let keeper = stage.keeper().await;
     let sides = ways! {

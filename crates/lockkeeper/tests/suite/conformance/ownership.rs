@@ -3,18 +3,14 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::{Stage, on_every_stage};
+use super::Stage;
+use super::Stages;
 use crate::fixture::{soon, spawn};
 
-on_every_stage!(
-    ownership_belongs_to_the_guard,
-    a_scope_reenters_what_it_holds,
-    a_guard_outlives_its_scope,
-    an_inner_lease_beyond_the_outer_is_refused,
-    a_lost_hold_is_never_entered_again,
-);
+const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
 /// Two tasks of one thread are separate callers, and any task may release a guard.
+#[test(on = STAGES)]
 async fn ownership_belongs_to_the_guard(stage: Stage) {
     let (first, second) = stage.two("owned").await;
     let guard = first.lock().await.unwrap();
@@ -30,6 +26,7 @@ async fn ownership_belongs_to_the_guard(stage: Stage) {
     drop(soon("the lock dropped by a plain thread", second.lock()).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn a_scope_reenters_what_it_holds(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "scoped");
@@ -53,6 +50,7 @@ async fn a_scope_reenters_what_it_holds(stage: Stage) {
     drop(soon("the lock after its scope", mutex.try_lock()).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn a_guard_outlives_its_scope(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "moved");
@@ -63,6 +61,7 @@ async fn a_guard_outlives_its_scope(stage: Stage) {
     drop(soon("the lock given up elsewhere", mutex.try_lock()).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let short = stage
@@ -78,6 +77,7 @@ async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_lost_hold_is_never_entered_again(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "gone").lease(Lease::fixed(stage.ms(200)));

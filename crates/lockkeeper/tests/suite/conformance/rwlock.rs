@@ -3,31 +3,12 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Lease, ObjectKind, RwLock, Unlocked};
 use tokio::time::Instant;
 
-use super::{GONE, Stage, on_both_engines, on_every_topology};
+use super::Stages;
+use super::capability::Capability;
+use super::{GONE, Stage};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    readers_are_together_and_writers_alone,
-    all_waiting_readers_enter_together,
-    a_writer_waits_for_the_last_reader,
-    each_reader_has_a_lease_of_its_own,
-    a_dead_reader_costs_its_own_lease,
-    a_dead_writer_costs_its_lease,
-    every_hold_is_renewed,
-    tokens_rise_from_writer_to_writer,
-    other_kinds_are_refused_and_kept,
-    readers_and_writers_are_freed_by_force,
-    an_extended_read_hold_keeps_writers_out_for_longer,
-    inspection_reports_readers_writers_and_waiters,
-    dropping_guards_frees,
-    many_processes_read_and_write_at_random,
-);
-
-on_every_topology!(
-    readers_are_together_and_writers_alone,
-    tokens_rise_from_writer_to_writer,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// The same lock seen by two processes.
 pub(super) async fn two(stage: &Stage, name: &str) -> (RwLock, RwLock) {
@@ -38,6 +19,7 @@ pub(super) fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
+#[test(on = STAGES.core())]
 async fn readers_are_together_and_writers_alone(stage: Stage) {
     let (first, second) = two(&stage, "prices").await;
     let readers = [
@@ -61,6 +43,7 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
     first.try_read().await.unwrap().unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn all_waiting_readers_enter_together(stage: Stage) {
     let (first, second) = two(&stage, "gate").await;
     let writer = first.write().await.unwrap();
@@ -84,6 +67,7 @@ async fn all_waiting_readers_enter_together(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_writer_waits_for_the_last_reader(stage: Stage) {
     let (first, second) = two(&stage, "last").await;
     let (one, another) = (first.read().await.unwrap(), second.read().await.unwrap());
@@ -100,6 +84,7 @@ async fn a_writer_waits_for_the_last_reader(stage: Stage) {
 }
 
 /// A dead reader's short lease does not shorten another reader's lease. From redisson/redisson#2144.
+#[test(on = STAGES)]
 async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     let (first, second) = two(&stage, "leases").await;
     let started = Instant::now();
@@ -115,6 +100,7 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
 
 /// When a reader with a long lease releases, the hash's TTL falls to the remaining dead reader's lease.
 /// From redisson/redisson#2144.
+#[test(on = STAGES)]
 async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let _dead = first.clone().lease(Lease::fixed(stage.ms(600))).read().await.unwrap();
@@ -127,6 +113,7 @@ async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     writer.unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn a_dead_writer_costs_its_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let started = Instant::now();
@@ -143,6 +130,7 @@ pub(super) async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
     lock.read().await.unwrap()
 }
 
+#[test(on = STAGES)]
 async fn every_hold_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "renewed").await;
     let lease = Lease::renewed(stage.ms(900));
@@ -176,6 +164,7 @@ pub(super) async fn waits(keeper: &Keeper, name: &str, writers: usize) {
     .await;
 }
 
+#[test(on = STAGES.core())]
 async fn tokens_rise_from_writer_to_writer(stage: Stage) {
     let (first, second) = two(&stage, "tokens").await;
     let mut last = None;
@@ -196,6 +185,7 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
 }
 
 /// A mutex and a read-write lock refuse each other's key and leave it unchanged. From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn other_kinds_are_refused_and_kept(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let guard = keeper.mutex("one").lock().await.unwrap();
@@ -225,6 +215,7 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     let (first, second) = two(&stage, "force").await;
     let operator = stage.keeper().await;
@@ -253,6 +244,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     let (first, second) = two(&stage, "extended").await;
     let short = first.clone().lease(Lease::fixed(stage.ms(300)));
@@ -266,6 +258,7 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
+#[test(on = STAGES)]
 async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     let (first, second) = two(&stage, "shown").await;
     let keeper = stage.keeper().await;
@@ -298,6 +291,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     assert!(!keeper.inspect("shown").await.unwrap().is_held());
 }
 
+#[test(on = STAGES)]
 async fn dropping_guards_frees(stage: Stage) {
     let (first, second) = two(&stage, "dropped").await;
     for _ in 0..3 {
@@ -316,6 +310,7 @@ async fn dropping_guards_frees(stage: Stage) {
         .unwrap();
 }
 
+#[test(on = STAGES)]
 async fn many_processes_read_and_write_at_random(stage: Stage) {
     let mut tasks = Vec::new();
     let written = std::sync::Arc::new(std::sync::Mutex::new((0_u32, 0_u32)));

@@ -5,22 +5,15 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 use tokio::time::Instant;
 
+use super::Stages;
+use super::capability::Capability;
 use super::rwlock::{is_busy, read, two, waits};
-use super::{GONE, Stage, on_both_engines, on_every_topology};
+use super::{GONE, Stage};
 use crate::fixture::{ms, soon, spawn};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    a_writer_becomes_a_reader_and_nobody_writes_in_between,
-    a_reader_that_was_a_writer_is_renewed,
-    the_only_reader_becomes_the_writer,
-    two_readers_cannot_both_become_writers,
-    a_lost_hold_is_not_converted,
-    a_converted_hold_keeps_its_max_hold,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-on_every_topology!(a_writer_becomes_a_reader_and_nobody_writes_in_between);
-
+#[test(on = STAGES.core())]
 async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
     let writer = first.write().await.unwrap();
@@ -47,6 +40,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
 }
 
 /// A downgraded hold is renewed as a read hold. From redisson/redisson#4217.
+#[test(on = STAGES)]
 async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
     let lease = stage.lasting(400);
@@ -63,6 +57,7 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
 }
 
 /// A sole reader need not wait for itself. From redisson/redisson#4796.
+#[test(on = STAGES)]
 async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let lease = stage.lasting(400);
@@ -84,6 +79,7 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
 }
 
 /// From redisson/redisson#4796.
+#[test(on = STAGES)]
 async fn two_readers_cannot_both_become_writers(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let lease = Lease::renewed(stage.lasting(400));
@@ -108,6 +104,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn a_lost_hold_is_not_converted(stage: Stage) {
     let (first, second) = two(&stage, "lost").await;
     let operator = stage.keeper().await;
@@ -125,6 +122,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
     let (first, _) = two(&stage, "longest").await;
     let longest = stage.ms(700);

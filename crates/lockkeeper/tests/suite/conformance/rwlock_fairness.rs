@@ -7,18 +7,12 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Polling, RwLock};
 use tokio::task::JoinHandle;
 
-use super::{Stage, on_both_engines};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{ms, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    fifty_readers_do_not_keep_a_writer_out,
-    writers_do_not_keep_a_reader_out,
-    nobody_tries_past_a_writer_that_waits,
-    a_writer_that_gives_up_lets_readers_in,
-    a_dropped_wait_of_a_writer_lets_readers_in,
-    a_waiting_reader_enters_after_the_writer,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
@@ -35,6 +29,7 @@ async fn notices(keeper: &Keeper, name: &str, wanted: usize) {
 
 /// Checks the documented bound. Only two groups of readers may overtake a registered writer: those with a request in
 /// flight, and once those that have waited for over a second.
+#[test(on = STAGES)]
 async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
@@ -103,6 +98,7 @@ fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) 
 
 /// Checks the documented bound. After its first second, a reader waits only for the current holders and two more
 /// writers.
+#[test(on = STAGES)]
 async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     let mut locks = Vec::new();
     for _ in 0..4 {
@@ -138,6 +134,7 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("past");
@@ -157,6 +154,7 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
     drop(lock.try_read().await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("given up");
@@ -173,6 +171,7 @@ async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     notices(&first, "given up", 0).await;
 }
 
+#[test(on = STAGES)]
 async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("dropped");
@@ -189,6 +188,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
 }
 
 /// A reader that has waited for over a second, and has retried since, enters between two writers.
+#[test(on = STAGES)]
 async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();

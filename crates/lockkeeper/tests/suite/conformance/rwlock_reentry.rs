@@ -6,28 +6,20 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
+use super::Stage;
+use super::Stages;
 use super::blocking::Pair;
-use super::{Stage, on_both_engines};
+use super::capability::Capability;
 use crate::fixture::{SOON, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    a_scope_that_writes_may_read_and_write,
-    writing_in_a_scope_that_reads_reports_a_deadlock,
-    a_scope_that_reads_is_not_stopped_by_a_writer_that_waits,
-    shared_holds_are_not_converted,
-    another_scope_is_a_stranger,
-    threads_read_together_and_write_alone,
-    a_thread_reenters,
-    a_thread_converts,
-    a_thread_waits_and_is_woken,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
 /// A writer may also read. From redisson/redisson#4796.
+#[test(on = STAGES)]
 async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let lock = keeper.rwlock("inside");
@@ -49,6 +41,7 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
 }
 
 /// From redisson/redisson#4796.
+#[test(on = STAGES)]
 async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("itself");
@@ -62,6 +55,7 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let lock = keeper.rwlock("deep");
@@ -79,6 +73,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
     drop(soon("the writer", writing).await.unwrap().unwrap());
 }
 
+#[test(on = STAGES)]
 async fn shared_holds_are_not_converted(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("shared");
@@ -100,6 +95,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn another_scope_is_a_stranger(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("out");
@@ -117,6 +113,7 @@ async fn another_scope_is_a_stranger(stage: Stage) {
     assert_eq!(outer.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 fn threads_read_together_and_write_alone(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("threads"), pair.second.rwlock("threads"));
     let reader = first.blocking_read().unwrap();
@@ -132,6 +129,7 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert_eq!(writer.unlock(), Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 fn a_thread_reenters(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("again"), pair.second.rwlock("again"));
     let writer = lock.blocking_write().unwrap();
@@ -160,6 +158,7 @@ fn a_thread_reenters(pair: &Pair) {
     assert!(other.blocking_write().is_ok());
 }
 
+#[test(on = STAGES)]
 fn a_thread_converts(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("convert"), pair.second.rwlock("convert"));
     let (reader, stranger) = (lock.blocking_read().unwrap(), other.blocking_read().unwrap());
@@ -176,6 +175,7 @@ fn a_thread_converts(pair: &Pair) {
     assert!(other.wait(SOON).blocking_write().is_ok());
 }
 
+#[test(on = STAGES)]
 fn a_thread_waits_and_is_woken(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("woken"), pair.second.rwlock("woken"));
     for _ in 0..3 {

@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use lockkeeper::{Error, Inspection, Keeper, Layout};
 
 use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{soon, spawn, until};
+
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Collects a whole scan by name. Fails on a duplicate.
 async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
@@ -23,6 +27,7 @@ fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
     found.iter().map(|(name, one)| (name.as_str(), kind(one))).collect()
 }
 
+#[test(on = STAGES)]
 async fn every_kind_is_found_by_its_layout(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let mutex = keeper.mutex("all:mutex").lock().await.unwrap();
@@ -96,6 +101,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     participant.abort();
 }
 
+#[test(on = STAGES.needing(&[Capability::PlainLayout, Capability::FencedMutex, Capability::CountingSemaphore]))]
 async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage) {
     let keeper = stage.keeper().await;
     let _plain = keeper.mutex("plain").layout(Layout::Plain).lock().await.unwrap();
@@ -115,6 +121,7 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage
     assert_eq!(found["plain"].layout, Some(Layout::Plain));
 }
 
+#[test(on = STAGES)]
 async fn waiters_are_named_by_their_process(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     assert!(keeper.semaphore("permits").try_set_permits(2).await.unwrap());
@@ -150,6 +157,7 @@ async fn waiters_are_named_by_their_process(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {
@@ -162,6 +170,7 @@ async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     assert!(listed(&keeper, "a{b*").await.is_empty());
 }
 
+#[test(on = STAGES.load())]
 async fn all_of_many_names_are_found(stage: Stage) {
     let keeper = stage.keeper().await;
     let mut guards = Vec::new();
@@ -171,13 +180,3 @@ async fn all_of_many_names_are_found(stage: Stage) {
     assert_eq!(listed(&keeper, "many:*").await.len(), 350);
     assert_eq!(listed(&keeper, "many:1?").await.len(), 10);
 }
-
-super::on_both_engines!(
-    #![needs(OtherObjects)]
-    every_kind_is_found_by_its_layout,
-    #[needs(PlainLayout, FencedMutex, CountingSemaphore)]
-    plain_and_fenced_mutexes_and_counting_semaphores_are_found,
-    waiters_are_named_by_their_process,
-    a_pattern_that_is_none_is_refused,
-    all_of_many_names_are_found,
-);

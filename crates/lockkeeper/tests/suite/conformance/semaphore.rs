@@ -7,31 +7,12 @@ use std::time::Duration;
 use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Semaphore, Unlocked};
 
-use super::{Stage, on_both_engines, on_every_topology};
+use super::Stage;
+use super::Stages;
+use super::capability::Capability;
 use crate::fixture::{ALL_ROUNDS, SOON, soon, spawn, until};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    several_are_taken_together_or_not_at_all,
-    a_release_wakes_a_waiter,
-    one_release_wakes_every_waiter_that_can_go,
-    a_waiter_for_many_permits_is_not_overtaken,
-    concurrent_requests_for_several_permits_are_all_granted,
-    permits_that_end_are_available_again,
-    a_waiter_needs_no_message_when_a_permit_ends,
-    an_expired_permit_is_reported_and_released_once,
-    renewed_permits_outlive_their_lease_and_extended_ones_too,
-    no_more_are_held_than_there_are,
-    one_permit_loses_no_update,
-    a_dropped_wait_leaves_nothing,
-    closing_releases_permits,
-);
-
-on_every_topology!(
-    several_are_taken_together_or_not_at_all,
-    a_release_wakes_a_waiter,
-    renewed_permits_outlive_their_lease_and_extended_ones_too
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Returns the available, held and total permits.
 pub(super) async fn counts(semaphore: &Semaphore) -> (i64, i64, i64) {
@@ -56,6 +37,7 @@ pub(super) async fn counts_become(semaphore: &Semaphore, wanted: (i64, i64, i64)
     .await;
 }
 
+#[test(on = STAGES.core())]
 async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "several", 10).await;
@@ -72,6 +54,7 @@ async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     counts_become(&semaphore, (10, 0, 10)).await;
 }
 
+#[test(on = STAGES.core())]
 async fn a_release_wakes_a_waiter(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = with_permits(&first, "woken", 1).await;
@@ -94,6 +77,7 @@ async fn a_release_wakes_a_waiter(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = with_permits(&first, "herd", 6).await;
@@ -126,6 +110,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
 }
 
 /// Two permits are rarely free at once, unless callers for one permit queue behind the caller for two.
+#[test(on = STAGES)]
 async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "many", 2).await;
@@ -153,6 +138,7 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     drop(with_permits(&first, "wants", 2).await);
@@ -174,6 +160,7 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     assert_eq!(counts(&first.semaphore("wants")).await, (2, 0, 2));
 }
 
+#[test(on = STAGES)]
 async fn permits_that_end_are_available_again(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "ending", 8).await;
@@ -193,6 +180,7 @@ async fn permits_that_end_are_available_again(stage: Stage) {
     counts_become(&semaphore, (8, 0, 8)).await;
 }
 
+#[test(on = STAGES)]
 async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&first, "silent end", 1).await;
@@ -217,6 +205,7 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "once", 3).await;
@@ -236,6 +225,7 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
 }
 
+#[test(on = STAGES.core())]
 async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "renewed", 3).await;
@@ -252,6 +242,7 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage)
     assert_eq!(extended.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn no_more_are_held_than_there_are(stage: Stage) {
     const PERMITS: u32 = 4;
     let keepers = [stage.keeper().await, stage.keeper().await];
@@ -283,6 +274,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (4, 0, 4));
 }
 
+#[test(on = STAGES)]
 async fn one_permit_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     drop(with_permits(&keepers[0], "counter", 1).await);
@@ -313,6 +305,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
 }
 
 /// From hexcowboy/rslock#30.
+#[test(on = STAGES)]
 async fn a_dropped_wait_leaves_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&first, "dropped", 1).await;
@@ -331,6 +324,7 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn closing_releases_permits(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&second, "closing", 3).await;

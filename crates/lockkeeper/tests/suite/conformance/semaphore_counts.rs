@@ -6,24 +6,15 @@ use std::time::Duration;
 use lockkeeper::{Error, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
+use super::Stages;
+use super::capability::Capability;
 use super::semaphore::{counts, counts_become, with_permits};
-use super::{GONE, Stage, on_both_engines};
+use super::{GONE, Stage};
 use crate::fixture::{soon, spawn};
 
-on_both_engines!(
-    #![needs(OtherObjects)]
-    without_permits_there_are_none,
-    permits_are_set_once_and_changed_any_time,
-    lowering_below_the_held_count_makes_availability_negative,
-    ids_are_redissons_and_counts_agree,
-    invalid_numbers_are_refused_before_anything_is_sent,
-    draining_takes_what_is_available,
-    a_removed_semaphore_costs_its_holders_their_permits,
-    a_semaphore_with_a_ttl_leaves_nothing,
-    a_name_of_another_kind_is_refused,
-    inspection_reports_permits_and_holders,
-);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
+#[test(on = STAGES)]
 async fn without_permits_there_are_none(stage: Stage) {
     let semaphore = stage.keeper().await.semaphore("unset");
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
@@ -49,6 +40,7 @@ async fn without_permits_there_are_none(stage: Stage) {
     drop(soon("the first permit", waiting).await.unwrap().unwrap());
 }
 
+#[test(on = STAGES)]
 async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "set", 10).await;
@@ -69,6 +61,7 @@ async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     assert_eq!(counts(&third).await, (2, 0, 2));
 }
 
+#[test(on = STAGES)]
 async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "lowered", 5).await;
@@ -83,6 +76,7 @@ async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage)
     assert_eq!(counts(&semaphore).await, (4, 0, 4));
 }
 
+#[test(on = STAGES)]
 async fn ids_are_redissons_and_counts_agree(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (here, there) = (with_permits(&first, "ids", 10).await, second.semaphore("ids"));
@@ -102,6 +96,7 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
     assert_eq!(counts(&there).await, (10, 0, 10));
 }
 
+#[test(on = STAGES)]
 async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("numbers");
@@ -130,6 +125,7 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     assert_eq!(most.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn draining_takes_what_is_available(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("drained");
@@ -150,6 +146,7 @@ async fn draining_takes_what_is_available(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (-2, 0, -2));
 }
 
+#[test(on = STAGES)]
 async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "removed", 3).await;
@@ -167,6 +164,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (2, 0, 2));
 }
 
+#[test(on = STAGES)]
 async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("brief");
@@ -181,6 +179,7 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
+#[test(on = STAGES)]
 async fn a_name_of_another_kind_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
@@ -218,6 +217,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(on = STAGES)]
 async fn inspection_reports_permits_and_holders(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "told", 5).await;

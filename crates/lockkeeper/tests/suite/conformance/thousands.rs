@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use lockkeeper::{Keeper, Lease};
-use lockkeeper_testkit::{Need, RedisServer, Relay, Store, needs, wait_until};
+use lockkeeper_testkit::{RedisServer, Relay, Store, wait_until};
 
 use crate::fixture::{SessionStore, Site};
 
@@ -41,14 +41,14 @@ async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, re
     drop(guards);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn closing_keeps_its_limit_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     closes_within_its_limit(keeper, other, 10_000, None).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn closing_keeps_its_limit_on_redis() {
     let server = RedisServer::start();
     let relay = Relay::start(server.address());
@@ -66,20 +66,17 @@ async fn closing_keeps_its_limit_on(store: SessionStore) {
     closes_within_its_limit(keeper, other, 600, Some(site.relay)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn closing_keeps_its_limit_on_etcd() {
-    needs!(Store::Etcd);
     closing_keeps_its_limit_on(Store::Etcd.into()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn closing_keeps_its_limit_on_zookeeper() {
-    needs!(Store::ZooKeeper);
     closing_keeps_its_limit_on(Store::ZooKeeper.into()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn closing_keeps_its_limit_on_postgres() {
-    needs!(Need::Postgres);
     closing_keeps_its_limit_on(SessionStore::Postgres).await;
 }

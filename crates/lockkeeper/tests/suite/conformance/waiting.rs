@@ -3,27 +3,13 @@ use std::time::Duration;
 use lockkeeper::{Error, Polling};
 use tokio::time::Instant;
 
-use super::{Stage, on_every_stage, on_every_topology};
+use super::Stage;
+use super::Stages;
 use crate::fixture::{soon, spawn};
 
-on_every_stage!(
-    a_waiter_is_woken_by_the_release,
-    a_wait_ends_on_time,
-    a_zero_wait_is_one_full_attempt,
-    wait_and_lease_do_not_limit_each_other,
-    local_waiters_are_served_in_order,
-    a_dropped_wait_leaves_the_queue,
-    dropping_futures_at_any_point_leaves_nothing,
-    polling_gives_up_after_its_attempts,
-    polling_waits_no_longer_than_asked,
-    an_unpolled_grant_goes_to_the_next_waiter,
-);
-on_every_topology!(quorum:
-    a_waiter_is_woken_by_the_release,
-    dropping_futures_at_any_point_leaves_nothing,
-    polling_gives_up_after_its_attempts
-);
+const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
+#[test(on = STAGES.core())]
 async fn a_waiter_is_woken_by_the_release(stage: Stage) {
     let (first, second) = stage.two("woken").await;
     for _ in 0..5 {
@@ -42,6 +28,7 @@ async fn a_waiter_is_woken_by_the_release(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_wait_ends_on_time(stage: Stage) {
     let (first, second) = stage.two("on-time").await;
     let _guard = first.lock().await.unwrap();
@@ -55,6 +42,7 @@ async fn a_wait_ends_on_time(stage: Stage) {
     }
 }
 
+#[test(on = STAGES)]
 async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = stage.two("zero").await;
     let guard = first.wait(Duration::ZERO).lock().await.expect("free");
@@ -65,6 +53,7 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     drop(guard);
 }
 
+#[test(on = STAGES)]
 async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     use lockkeeper::Lease;
     let (first, second) = stage.two("separate").await;
@@ -84,6 +73,7 @@ async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     drop(guard);
 }
 
+#[test(on = STAGES)]
 async fn local_waiters_are_served_in_order(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "line");
@@ -114,6 +104,7 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
     assert_eq!(*order.lock().unwrap(), (0..20).collect::<Vec<_>>());
 }
 
+#[test(on = STAGES)]
 async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     let (first, second) = stage.two("left").await;
     let guard = first.lock().await.unwrap();
@@ -132,6 +123,7 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 }
 
 /// Each future is polled a number of times and dropped; whatever it had begun must be undone.
+#[test(on = STAGES.core())]
 async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
     let (first, second) = stage.two("cancelled").await;
     for polls in 0..6 {
@@ -166,6 +158,7 @@ async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
     }
 }
 
+#[test(on = STAGES.core())]
 async fn polling_gives_up_after_its_attempts(stage: Stage) {
     let (first, second) = stage.two("polled").await;
     let _guard = first.lock().await.unwrap();
@@ -182,6 +175,7 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     assert!(started.elapsed() >= Duration::from_millis(80));
 }
 
+#[test(on = STAGES)]
 async fn polling_waits_no_longer_than_asked(stage: Stage) {
     let (first, second) = stage.two("polled-budget").await;
     let guard = first.lock().await.unwrap();
@@ -195,6 +189,7 @@ async fn polling_waits_no_longer_than_asked(stage: Stage) {
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }
 
+#[test(on = STAGES)]
 async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
     let (first, second) = stage.two("unpolled").await;
     let guard = first.lock().await.unwrap();

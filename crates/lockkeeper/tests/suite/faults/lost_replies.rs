@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease};
 use lockkeeper_testkit::{
-    Ensemble, LossyRelay, Matcher, Need, PostgresServer, Proxy, RedisCluster, RedisServer, ReplicatedGroup, Store,
-    real_time, wait_until,
+    Ensemble, LossyRelay, Matcher, PostgresServer, Proxy, RedisCluster, RedisServer, ReplicatedGroup, Store, real_time,
+    wait_until,
 };
 use redis::cmd;
 
@@ -192,7 +192,6 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
 }
 
 async fn in_sessions(store: Store) {
-    lockkeeper_testkit::needs!(store);
     let ensemble = Ensemble::shared(store).await;
     let path = ensemble.fresh_root() + "?session-timeout=10m&connect-limit=20s";
     let routes = join_all((0..ROUTES).map(async |_| {
@@ -212,19 +211,18 @@ fn proxied(servers: &[RedisServer], url_of: impl Fn(String) -> String) -> Vec<(S
     (0..ROUTES).map(route).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn on_etcd() {
     in_sessions(Store::Etcd).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn on_zookeeper() {
     in_sessions(Store::ZooKeeper).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn on_postgres() {
-    lockkeeper_testkit::needs!(Need::Postgres);
     let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
     let query = format!("?schema={schema}&sslmode=disable&session-timeout=10m&connect-limit=20s");
     let routes = join_all((0..ROUTES / 3).map(async |_| {
@@ -237,7 +235,7 @@ async fn on_postgres() {
     lose_each_reply(&ALL, &routes.await, &(server.url() + &query)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn on_redis() {
     let servers = [RedisServer::start()];
     let routes = proxied(&servers, |address| format!("redis://{address}"));
@@ -245,7 +243,7 @@ async fn on_redis() {
 }
 
 /// A grant is a script and a `WAIT`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn with_confirming_replicas() {
     let group = ReplicatedGroup::builder().sentinels(0).start().await;
     let routes = proxied(&group.nodes()[..1], |address| format!("redis://{address}?replicas=1"));
@@ -254,7 +252,7 @@ async fn with_confirming_replicas() {
 }
 
 /// A multi mutex takes one request for each slot.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn on_a_cluster() {
     let cluster = RedisCluster::start(1, false).await;
     let master = cluster.master(0);
@@ -267,7 +265,7 @@ async fn on_a_cluster() {
 }
 
 /// A grant is an acquire and the write-back of its token, on each node.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn on_a_quorum() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let url_of = |addresses| format!("quorum://{addresses}?durable=true");

@@ -22,7 +22,7 @@ async fn is_held(keeper: &Keeper, name: &str) -> bool {
     keeper.inspect(name).await.unwrap().is_held()
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
     let keeper = Keeper::embedded();
     keeper.semaphore("e").try_set_permits(1).await.unwrap();
@@ -46,7 +46,7 @@ async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
     assert_eq!(keeper.stats().lost, 0);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn work_never_starts_without_the_lock() {
     let keeper = Keeper::embedded();
     let never = |_| -> BoxFuture<'static, Result<(), Error>> { panic!("the work started") };
@@ -62,7 +62,7 @@ async fn work_never_starts_without_the_lock() {
     assert_eq!(result, Err(Error::Lost(LossReason::KeeperClosed)));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_loss_cancels_the_work() {
     let mutex = Keeper::embedded().mutex("a").lease(Lease::fixed(SECOND));
     let error = timeout(SECOND, mutex.carry(slow)).await.unwrap().unwrap_err();
@@ -71,7 +71,7 @@ async fn a_loss_cancels_the_work() {
     assert_eq!(mutex.run(slow).await, Err(error));
 }
 
-#[tokio::test]
+#[test]
 async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("a");
@@ -85,7 +85,7 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
     assert_eq!(mutex.run(forced(Ok(1))).await, Err(gone));
 }
 
-#[tokio::test]
+#[test]
 async fn a_panic_releases_the_lock_and_reaches_the_caller() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("a");

@@ -7,7 +7,7 @@ use lockkeeper::Keeper;
 use crate::fixture::bed::{locking, taking_a_turn};
 use crate::fixture::soon;
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn idle_waiters_share_one_poll_and_keep_their_order() {
     let keeper = Keeper::embedded();
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
@@ -32,7 +32,7 @@ async fn idle_waiters_share_one_poll_and_keep_their_order() {
     assert!((390..420).contains(&requests), "{requests} requests for 200 turns");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_handoff_after_a_short_wait_needs_no_request() {
     let keeper = Keeper::embedded();
     let guard = keeper.fair_mutex("f").lock().await.unwrap();

@@ -13,7 +13,7 @@ fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::Mu
     async move { mutex.lock().await }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_scope_knows_two_servers_apart() {
     let (here, there) = (Keeper::embedded(), Keeper::embedded());
     let scope = Scope::new();
@@ -31,7 +31,7 @@ async fn a_scope_knows_two_servers_apart() {
 }
 
 /// A local hand-off must behave as if each caller had acquired from the server.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_view_of_a_handed_off_guard_is_not_held() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("passed");
@@ -52,7 +52,7 @@ async fn a_view_of_a_handed_off_guard_is_not_held() {
 }
 
 /// A grant that expired before its caller was polled must not be returned as a lock.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn an_unpolled_caller_gets_no_expired_hold() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("late").lease(Lease::fixed(Duration::from_millis(300)));

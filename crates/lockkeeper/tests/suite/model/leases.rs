@@ -8,7 +8,7 @@ use lockkeeper::{Error, Keeper, Lease, Unlocked};
 use crate::fixture::spawn;
 
 /// After waiting for 20 s, the waiter still gets its full lease of 12 s. From bsm/redislock#74.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_patient_waiter_gets_its_whole_lease() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -27,7 +27,7 @@ async fn a_patient_waiter_gets_its_whole_lease() {
 }
 
 /// Two extensions let nine seconds of work finish under a five-second lease. From mike-marcacci/node-redlock#103.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn work_and_extend_in_turn_outlast_the_lease() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -43,7 +43,7 @@ async fn work_and_extend_in_turn_outlast_the_lease() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let keeper = Keeper::embedded();
     let peer = keeper.embedded_peer().unwrap();

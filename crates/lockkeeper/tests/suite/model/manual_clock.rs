@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock};
 use lockkeeper_testkit::assert_invalid;
+use lockkeeper_testkit::lanes::{Lane, Row, Runtime, label};
 use lockkeeper_testkit::wait_until;
 use tokio::spawn;
 use tokio::task::JoinHandle;
@@ -12,29 +13,15 @@ const MS: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(30);
 
-macro_rules! on_both_runtimes {
-    ($($case:ident),* $(,)?) => {
-        mod one_thread { $(
-            #[tokio::test]
-            async fn $case() { tokio::time::timeout(super::SOON, super::$case()).await.unwrap(); }
-        )* }
-        mod workers { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { tokio::time::timeout(super::SOON, super::$case()).await.unwrap(); }
-        )* }
-    };
-}
+/// Runs a case on one thread, and on several.
+struct BothRuntimes;
 
-on_both_runtimes!(
-    a_waiter_acquires_when_the_lease_expires,
-    a_wait_limit_ignores_real_time,
-    a_long_advance_reports_each_loss_at_its_time,
-    a_cooldown_ends_on_time,
-    a_barrier_survives_a_long_advance_and_times_out,
-    a_release_needs_no_advance,
-    a_task_can_advance_past_a_future_that_is_not_polled,
-    a_blocking_caller_acquires_before_its_limit,
-);
+impl BothRuntimes {
+    fn rows<F: Future<Output = ()> + 'static>(self, case: fn() -> F) -> [Row; 2] {
+        [Runtime::CurrentThread, Runtime::MultiThread]
+            .map(|runtime| Row::new(Lane::Model, label(&runtime), move || runtime.block_on(Box::pin(case()))))
+    }
+}
 
 fn two_processes() -> (ManualClock, Keeper, Keeper) {
     let clock = ManualClock::new();
@@ -73,6 +60,7 @@ fn acquire(keeper: &Keeper, kind: &'static str, lease: Lease) -> JoinHandle<Box<
     })
 }
 
+#[test(on = BothRuntimes)]
 async fn a_waiter_acquires_when_the_lease_expires() {
     for kind in KINDS {
         let (clock, keeper, peer) = two_processes();
@@ -81,6 +69,7 @@ async fn a_waiter_acquires_when_the_lease_expires() {
     }
 }
 
+#[test(on = BothRuntimes)]
 async fn a_wait_limit_ignores_real_time() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
@@ -90,6 +79,7 @@ async fn a_wait_limit_ignores_real_time() {
     assert!(matches!(result, Err(Error::TimedOut { waited, .. }) if waited == 5 * MS));
 }
 
+#[test(on = BothRuntimes)]
 async fn a_long_advance_reports_each_loss_at_its_time() {
     let (clock, keeper, peer) = two_processes();
     let kept = keeper.mutex("kept").lock().await.unwrap();
@@ -107,6 +97,7 @@ async fn a_long_advance_reports_each_loss_at_its_time() {
     assert!(!keeper.close().await.timed_out);
 }
 
+#[test(on = BothRuntimes)]
 async fn a_cooldown_ends_on_time() {
     let (clock, keeper, _) = two_processes();
     let job = keeper.job_lock("report").at_least(60 * MINUTE);
@@ -116,6 +107,7 @@ async fn a_cooldown_ends_on_time() {
     }
 }
 
+#[test(on = BothRuntimes)]
 async fn a_barrier_survives_a_long_advance_and_times_out() {
     let (clock, keeper, peer) = two_processes();
     let barrier = keeper.barrier("step", 2);
@@ -131,6 +123,7 @@ async fn a_barrier_survives_a_long_advance_and_times_out() {
 }
 
 /// Long waits earn other processes and readers a turn of some milliseconds, which would never end.
+#[test(on = BothRuntimes)]
 async fn a_release_needs_no_advance() {
     for kind in KINDS {
         let (clock, keeper, peer) = two_processes();
@@ -154,6 +147,7 @@ async fn a_release_needs_no_advance() {
     }
 }
 
+#[test(on = BothRuntimes)]
 async fn a_task_can_advance_past_a_future_that_is_not_polled() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
@@ -164,6 +158,7 @@ async fn a_task_can_advance_past_a_future_that_is_not_polled() {
     assert!(matches!(waiter.await, Err(Error::TimedOut { .. })));
 }
 
+#[test(on = BothRuntimes)]
 async fn a_blocking_caller_acquires_before_its_limit() {
     // Created outside a runtime, the keepers have threads of their own.
     let (clock, keeper, peer) = std::thread::spawn(two_processes).join().unwrap();
@@ -183,7 +178,7 @@ async fn a_blocking_caller_acquires_before_its_limit() {
     assert_eq!(waiter.join().unwrap(), Ok(()));
 }
 
-#[tokio::test]
+#[test]
 async fn a_real_server_is_refused() {
     let url = format!("redis://{}", lockkeeper_testkit::free_address());
     let refused = Keeper::builder().clock(ManualClock::new()).connect(&url).await;

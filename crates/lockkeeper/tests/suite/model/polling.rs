@@ -9,7 +9,7 @@ use crate::fixture::{soon, spawn};
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(50);
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -35,7 +35,7 @@ async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     drop(soon("the one behind", behind).await.unwrap());
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -56,7 +56,7 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
 }
 
 /// An infinite polling pause blocks no other caller, and its own caller still times out.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_polling_pause_without_end_is_one() {
     let holder = Keeper::embedded();
     let waiter = holder.embedded_peer().unwrap();

@@ -10,7 +10,7 @@ use crate::fixture::spawn;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_renewed_hold_lives_through_hours_and_a_fixed_one_does_not() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -32,7 +32,7 @@ async fn a_renewed_hold_lives_through_hours_and_a_fixed_one_does_not() {
     assert!(other.mutex("fixed").try_lock().await.is_ok());
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn the_holder_stops_before_the_key_expires() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -62,7 +62,7 @@ async fn the_holder_stops_before_the_key_expires() {
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_wait_takes_exactly_its_budget() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -79,7 +79,7 @@ async fn a_wait_takes_exactly_its_budget() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn max_hold_is_enforced() {
     let keeper = Keeper::embedded();
     let guard = keeper.mutex("hung").max_hold(100 * SECOND).lock().await.unwrap();
@@ -88,7 +88,7 @@ async fn max_hold_is_enforced() {
     assert!(started.elapsed() >= 100 * SECOND && started.elapsed() < 101 * SECOND);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn polling_pauses_as_configured() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -108,7 +108,7 @@ async fn polling_pauses_as_configured() {
     );
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("work").lease(Lease::fixed(10 * SECOND));
@@ -121,7 +121,7 @@ async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
 }
 
 /// A local waiter gets the lock when the holder's lease expires.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn local_waiters_take_over_when_the_holders_lease_ends() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("takeover").lease(Lease::fixed(10 * SECOND));
@@ -142,7 +142,7 @@ async fn local_waiters_take_over_when_the_holders_lease_ends() {
 }
 
 /// Three machines try a nightly job every ten minutes for ten days. It runs once a day.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_fleet_does_a_daily_job_once_a_day() {
     const MINUTE: Duration = Duration::from_secs(60);
     let first = Keeper::embedded();
@@ -182,7 +182,7 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
     for (least, most) in [(24 * 3600 * SECOND, 3600 * SECOND), (600 * SECOND, 3600 * SECOND)] {
         let keeper = Keeper::embedded();
@@ -202,7 +202,7 @@ async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_cooldown_ends_to_the_millisecond() {
     let keeper = Keeper::embedded();
     let job = keeper.job_lock("exact").at_least(20 * 3600 * SECOND);
@@ -218,7 +218,7 @@ async fn a_cooldown_ends_to_the_millisecond() {
     assert!(job.try_start().await.unwrap().is_some());
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_leader_leads_through_hours_and_its_successor_comes_with_the_end_of_its_lease() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -244,7 +244,7 @@ async fn a_leader_leads_through_hours_and_its_successor_comes_with_the_end_of_it
     assert!(other.election("fixed").try_campaign().await.is_ok());
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn waiting_for_a_latch_costs_nothing_while_nothing_happens() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -267,7 +267,7 @@ async fn waiting_for_a_latch_costs_nothing_while_nothing_happens() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -297,7 +297,7 @@ async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
     assert_eq!(semaphore.available_permits().await, Ok(3));
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();

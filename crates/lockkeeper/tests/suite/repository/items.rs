@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 /// A function or a constant in test code.
 #[derive(Debug)]
@@ -10,6 +11,8 @@ pub(super) struct Item {
     pub(super) name: String,
     /// The arguments of its `#[test(..)]`, if it has that attribute.
     pub(super) attribute: String,
+    /// The words of the `use` declarations in its file.
+    imports: Rc<[String]>,
     pub(super) first_line: usize,
     pub(super) lines: Vec<String>,
 }
@@ -38,7 +41,15 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
     let lines: Vec<&str> = text.lines().collect();
     let inline = lines.iter().position(|line| *line == "mod tests {");
     let has_only_tests = (file.iter()).any(|part| part == "tests" || part.to_string_lossy().ends_with("tests.rs"));
-    let mut index = if has_only_tests { 0 } else { inline.unwrap_or(lines.len()) };
+    let mut index = if has_only_tests {
+        0
+    } else {
+        inline.unwrap_or(lines.len())
+    };
+    let declarations = text.split("use ").filter_map(|rest| rest.split_once(';'));
+    let own = declarations.filter(|(path, _)| path.starts_with("crate::") || path.starts_with("super::"));
+    let imports: Rc<[String]> =
+        (own.flat_map(|(path, _)| path.split(|one| !is_word(one)).map(str::to_owned))).collect();
     let (mut found, mut attribute) = (Vec::new(), String::new());
     while let Some(line) = lines.get(index) {
         let code = line.trim_start();
@@ -66,6 +77,7 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
             file: file.to_owned(),
             name: name.chars().take_while(|one| is_word(*one)).collect(),
             attribute: std::mem::take(&mut attribute),
+            imports: Rc::clone(&imports),
             first_line: index + 1,
             lines: body.iter().map(|line| (*line).to_owned()).collect(),
         });
@@ -74,13 +86,30 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
     found
 }
 
-/// The item that `name` most likely stands for in `user`: the only one of that name in the nearest folder that has any.
-pub(super) fn resolve<'a>(name: &str, user: &Item, all: &'a [Item]) -> Option<&'a Item> {
-    let named: Vec<_> = all.iter().filter(|item| item.name == name).collect();
-    let nearest = user.file.ancestors().find_map(|place| {
-        let is_shared = |item: &Item| item.lines[0].contains("pub") || item.file.ends_with("mod.rs");
-        let is_visible = |item: &&&Item| item.file == user.file || item.file.starts_with(place) && is_shared(item);
-        Some(named.iter().filter(is_visible).collect::<Vec<_>>()).filter(|visible| !visible.is_empty())
-    })?;
-    (nearest.len() == 1).then(|| *nearest[0])
+/// The item that `name` most likely stands for in `user`: one of that name in the nearest folder that has any.
+///
+/// Beyond the user's own file, a method must be that of a fixture, and anything else must be imported.
+pub(super) fn resolve<'a>(name: &str, is_method: bool, user: &Item, all: &'a [Item]) -> Option<&'a Item> {
+    let is_visible = |item: &&Item| {
+        let path = item.file.to_string_lossy();
+        let is_shared = if is_method {
+            path.contains("fixture") || path.ends_with("stage.rs") || path.ends_with("tests/mod.rs")
+        } else {
+            (item.lines[0].contains("pub") || path.ends_with("mod.rs")) && user.imports.iter().any(|word| word == name)
+        };
+        let is_alike = item.lines.iter().any(|line| line.contains("self")) == is_method;
+        item.file == user.file || is_shared && is_alike
+    };
+    let visible: Vec<_> = all.iter().filter(|item| item.name == name).filter(is_visible).collect();
+    let below = |place| {
+        visible
+            .iter()
+            .filter(move |item| item.file.starts_with(place))
+            .collect::<Vec<_>>()
+    };
+    let nearest = user.file.ancestors().map(below).find(|items| !items.is_empty())?;
+    nearest
+        .into_iter()
+        .min_by_key(|item| !item.file.ends_with("mod.rs"))
+        .copied()
 }

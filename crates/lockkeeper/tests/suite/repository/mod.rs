@@ -1,6 +1,8 @@
 //! Checks of the repository's own sources and pages.
 
 mod determinism;
+mod items;
 mod package;
 mod structure;
+mod untimed;
 mod wall_clock;

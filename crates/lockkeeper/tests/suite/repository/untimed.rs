@@ -13,7 +13,7 @@ use super::items::{Item, is_word, items, resolve, sources};
 const PROGRAMS: [&str; 7] = [
     "crates/lockkeeper/src",
     "crates/lockkeeper/tests",
-    "crates/lockkeeper-cli/tests",
+    "crates/lockkeeper-cli/tests/suite",
     "dev/testkit/tests",
     "examples/flash-sale/tests",
     "examples/integrations/tests",
@@ -40,7 +40,9 @@ const SHORTEST: [(&str, Duration); 9] = [
 
 fn is_untimed(test: &Item) -> bool {
     let has = |word| test.attribute.split(|one| !is_word(one)).any(|other| other == word);
-    has("wire") || has("stores") || has("on") && !has("in_virtual_time") && !has("timed") && !has("load")
+    has("wire")
+        || has("stores")
+        || (has("STAGES") || has("Stages")) && !has("in_virtual_time") && !has("timed") && !has("load")
 }
 
 /// The duration with which `text` starts, as Rust or as in a URL. It may name a constant.
@@ -59,7 +61,7 @@ fn duration(text: &str, user: &Item, all: &[Item]) -> Option<Duration> {
             .into_iter()
             .find_map(|(unit, factor)| Some(Duration::from_millis(with_unit(unit)? * factor))),
         _ => {
-            let constant = resolve(word, user, all)?;
+            let constant = resolve(word, false, user, all)?;
             duration(constant.lines[0].split_once(" = ")?.1, constant, all)
         }
     }
@@ -97,12 +99,17 @@ fn offences(all: &[Item]) -> Vec<String> {
                 }
                 if let Some(offence) = offence(line, item, all) {
                     let (file, number) = (item.file.display(), item.first_line + index);
-                    found.push(format!("{}: {} {offence}: {file}:{number}", test.file.display(), test.name));
+                    found.push(format!(
+                        "{}: {} {offence}: {file}:{number}",
+                        test.file.display(),
+                        test.name
+                    ));
                 }
                 let called = line.split('(').rev().skip(1);
-                for name in called.filter_map(|before| before.rsplit(|one| !is_word(one)).next()) {
+                for before in called {
+                    let (start, name) = before.split_at(before.trim_end_matches(is_word).len());
                     let is_new = |callee: &&Item| !reached.iter().any(|known| std::ptr::eq(*known, *callee));
-                    reached.extend(resolve(name, item, all).filter(is_new));
+                    reached.extend(resolve(name, start.ends_with('.'), item, all).filter(is_new));
                 }
             }
         }
@@ -114,8 +121,14 @@ fn offences_below(root: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for program in PROGRAMS {
         let read = |file: &Path| items(file.strip_prefix(root).unwrap(), &fs::read_to_string(file).unwrap());
-        let all: Vec<_> = sources(&root.join(program)).iter().flat_map(|file| read(file)).collect();
-        assert!(all.iter().any(|item| !item.attribute.is_empty()), "no tests in {program}");
+        let all: Vec<_> = sources(&root.join(program))
+            .iter()
+            .flat_map(|file| read(file))
+            .collect();
+        assert!(
+            all.iter().any(|item| !item.attribute.is_empty()),
+            "no tests in {program}"
+        );
         found.extend(offences(&all));
     }
     found

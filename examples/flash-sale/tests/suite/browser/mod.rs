@@ -93,7 +93,7 @@ async fn cell(browser: &Browser, strategy: &str, column: &str) -> u64 {
         .unwrap_or_else(|_| panic!("{column} of {strategy}: \"{text}\""))
 }
 
-#[tokio::test]
+#[test(long)]
 async fn the_page_starts_a_run_and_matches_the_api() {
     let service = start(|_| {}).await;
     let Some(browser) = opened(DESK, &service).await else {
@@ -161,7 +161,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(long)]
 async fn it_is_readable_at_night_and_on_a_phone() {
     let service = start(|_| {}).await;
     let Some(phone) = opened(PHONE, &service).await else {
@@ -193,7 +193,7 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(long)]
 async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
     let service = start(|_| {}).await;
     let Some(browser) = opened(DESK, &service).await else {
@@ -223,7 +223,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(long)]
 async fn unsupported_strategies_are_disabled_and_rejected() {
     let (_masters, url) = independent_masters(3);
     let service = start(|arguments| arguments.stores = on_redis(&url)).await;
@@ -288,7 +288,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(long)]
 async fn names_with_markup_are_shown_as_they_are() {
     const NAME: &str = "<img src=x onerror=document.title='broken'>";
     let service = start(|arguments| arguments.think = Duration::from_millis(200)).await;
@@ -335,7 +335,7 @@ async fn names_with_markup_are_shown_as_they_are() {
     service.stop().await;
 }
 
-#[tokio::test]
+#[test(long)]
 async fn an_open_page_does_not_keep_the_service_from_stopping() {
     let service = start(|arguments| arguments.grace = SOON * 10).await;
     let Some(browser) = opened(DESK, &service).await else {

@@ -95,7 +95,7 @@ impl ScheduledWork for Renewing {
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn time_moved_by_hand_ends_a_fixed_hold() {
     let engine = EmbeddedEngine::new();
     let (target, owners) = (target("a"), OwnerSource::new());
@@ -108,7 +108,7 @@ async fn time_moved_by_hand_ends_a_fixed_hold() {
     assert!(matches!(granted, Acquired::Granted { .. }), "{granted:?}");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn time_moved_by_hand_keeps_a_renewed_hold_however_far_it_jumps() {
     let engine = EmbeddedEngine::new();
     let target = target("a");
@@ -126,7 +126,7 @@ async fn time_moved_by_hand_keeps_a_renewed_hold_however_far_it_jumps() {
     assert!(is_free(&engine, &target).await, "its last renewal was 30 s ago");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
     let engine = EmbeddedEngine::new();
     let (in_time, too_late) = (target("in time"), target("too late"));
@@ -140,7 +140,7 @@ async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
     assert_eq!(lost.renewals(), [(31 * SECOND, Renewed::Gone)]);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn scheduled_work_runs_in_due_order() {
     let engine = EmbeddedEngine::new();
     let order = Arc::new(Mutex::new(Vec::new()));
@@ -181,7 +181,7 @@ async fn scheduled_work_runs_in_due_order() {
     assert_eq!(order.lock().unwrap().len(), seen.len(), "the dropped ones are gone");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn what_becomes_due_earlier_is_not_overlooked() {
     let engine = EmbeddedEngine::new();
     let target = target("a");
@@ -197,7 +197,7 @@ async fn what_becomes_due_earlier_is_not_overlooked() {
     assert_eq!(renewing.renewals(), [(2 * SECOND, Renewed::Held)]);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn nothing_due_means_nobody_is_asked() {
     #[derive(Debug)]
     struct Counting {
@@ -229,7 +229,7 @@ async fn nothing_due_means_nobody_is_asked() {
     assert_eq!(asked.len(), 2, "asked once, when its time had come: {asked:?}");
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn work_without_progress_blocks_no_other_work() {
     #[derive(Debug)]
     struct Stuck(Moment, AtomicUsize);
@@ -256,7 +256,7 @@ async fn work_without_progress_blocks_no_other_work() {
     assert!(stuck.1.load(Ordering::Relaxed) >= 1);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn much_at_one_moment_may_be_done_in_parts() {
     #[derive(Debug)]
     struct InParts {
@@ -283,7 +283,7 @@ async fn much_at_one_moment_may_be_done_in_parts() {
     assert_eq!(in_parts.left.load(Ordering::Relaxed), 0);
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_jump_of_a_month_is_quick_and_exact() {
     let engine = EmbeddedEngine::new();
     let target = target("a");
@@ -314,7 +314,7 @@ impl ScheduledWork for Slow {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_step_never_overtakes_due_work_on_another_thread() {
     let engine = Arc::new(EmbeddedEngine::new());
     let target = target("a");

@@ -151,13 +151,13 @@ impl Keyspace {
     }
 
     /// Every key with what it holds.
-    #[cfg(test)]
+    #[cfg(all(test, repository))]
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &KeyEntry)> {
         self.entries.iter()
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

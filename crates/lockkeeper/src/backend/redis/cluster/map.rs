@@ -99,7 +99,7 @@ impl Redirect {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -3,7 +3,7 @@
 //! [`url`] reads it from a URL, and [`scrub`] removes its credentials from error messages.
 
 mod scrub;
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 mod url;
 

@@ -170,7 +170,7 @@ fn field<'a>(hello: &'a Value, name: &str) -> Option<&'a str> {
     text(value)
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

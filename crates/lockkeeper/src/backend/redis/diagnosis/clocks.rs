@@ -64,7 +64,7 @@ fn describe(micros: i64, positive: &str, negative: &str) -> String {
     format!("{}.{:03} s {direction}", millis / 1000, millis % 1000)
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

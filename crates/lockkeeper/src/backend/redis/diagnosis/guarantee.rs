@@ -4,7 +4,7 @@ use super::facts::ServerFacts;
 use super::replication::stops_when_isolated;
 use crate::engine::diagnosis::Guarantee;
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 pub(super) const IDS: [&str; 10] = [
     MEMORY_ONLY.id,
     SYNCED_PERIODICALLY.id,

@@ -14,7 +14,7 @@ mod sentinels;
 mod server;
 mod versions;
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 
 use futures_util::future::{BoxFuture, join_all};

@@ -107,7 +107,7 @@ fn switched_to(data: &[Value], master: &str) -> Option<HostAndPort> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -42,7 +42,7 @@ async fn release_all(stage: &Stage, steps: &[Acquire]) -> Vec<Result<Released, S
 
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
-#[tokio::test]
+#[test(wire)]
 async fn concurrent_steps_share_a_script() {
     for layout in BOTH {
         let stage = stage().await;
@@ -71,7 +71,7 @@ async fn concurrent_steps_share_a_script() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn each_acquire_of_a_mixed_batch_gets_its_own_result() {
     for layout in BOTH {
         let stage = stage().await;
@@ -91,7 +91,7 @@ async fn each_acquire_of_a_mixed_batch_gets_its_own_result() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_key_is_written_for_one_member_only() {
     for layout in BOTH {
         let stage = stage().await;
@@ -104,7 +104,7 @@ async fn a_key_is_written_for_one_member_only() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn each_release_of_a_mixed_batch_gets_its_own_result() {
     for layout in BOTH {
         let stage = stage().await;
@@ -121,7 +121,7 @@ async fn each_release_of_a_mixed_batch_gets_its_own_result() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_forbidden_name_fails_alone() {
     for (rules, other) in [("~*ok* ~*clock* +@all", Some(Refusal::Permission)), ("~* +@all", None)] {
         let server = RedisServer::builder()
@@ -141,7 +141,7 @@ async fn a_forbidden_name_fails_alone() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_full_server_refuses_acquires_and_performs_releases() {
     for layout in BOTH {
         let stage = stage().await;
@@ -156,7 +156,7 @@ async fn a_full_server_refuses_acquires_and_performs_releases() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_frozen_server_grants_nothing_to_a_member_that_gave_up() {
     let stage = stage().await;
     let [patient, hasty] = acquires(Layout::Redisson, ["patient", "hasty"]);
@@ -174,7 +174,7 @@ async fn a_frozen_server_grants_nothing_to_a_member_that_gave_up() {
     assert!(hasty.requests.is_open() && !stage.ask::<bool>(&["EXISTS", "hasty"]).await);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_stalled_or_cancelled_member_delays_no_other() {
     let stage = stage().await;
     let steps = acquires(Layout::Redisson, ["stalled", "cancelled", "served"]);
@@ -186,7 +186,7 @@ async fn a_stalled_or_cancelled_member_delays_no_other() {
     assert!(!stage.ask::<bool>(&["EXISTS", "cancelled"]).await);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_forbidden_command_leaves_no_key_without_expiry() {
     for command in ["pexpireat", "hset"] {
         let rules = format!("on >secret &* ~* +@all -{command}");
@@ -204,7 +204,7 @@ async fn a_forbidden_command_leaves_no_key_without_expiry() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn acquires_are_sent_alone_after_an_unknown_error() {
     let server = RedisServer::start();
     let refusal = "return redis.error_reply('ERR too many keys')";
@@ -232,7 +232,7 @@ async fn acquires_are_sent_alone_after_an_unknown_error() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_blocked_worker_delays_no_batch() {
     let stage = stage().await;
     let [(occupy, occupied), (block, blocked), (grant, granted)] = [(); 3].map(|()| std::sync::mpsc::channel());

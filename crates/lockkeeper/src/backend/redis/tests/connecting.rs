@@ -9,7 +9,7 @@ fn shown(error: &Error) -> String {
     format!("{error} {error:?}")
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_that_is_down_is_unreachable_at_once() {
     let keeper = Keeper::start();
     let port = lockkeeper_testkit::free_address().port();
@@ -38,7 +38,7 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
     let keeper = Keeper::start();
     // The kernel accepts the connection, but no reply follows.
@@ -53,7 +53,7 @@ async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
     assert!(error.is_unreachable(), "{error:?}");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_wrong_password_is_reported_without_showing_it() {
     let server = RedisServer::builder()
         .password("right-hunter2")
@@ -84,7 +84,7 @@ async fn a_wrong_password_is_reported_without_showing_it() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_database_that_is_not_there_is_refused() {
     let server = RedisServer::start();
     let keeper = Keeper::start();
@@ -92,7 +92,7 @@ async fn a_database_that_is_not_there_is_refused() {
     assert!(matches!(&error, Error::Refused { .. }), "{error:?}");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_with_too_many_clients_reports_it() {
     let server = RedisServer::start();
     let keeper = Keeper::start();
@@ -120,7 +120,7 @@ async fn a_server_with_too_many_clients_reports_it() {
     assert!(error.is_retryable());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn every_way_to_the_server_works() {
     let server = RedisServer::builder().password("p@ss word").start();
     let keeper = Keeper::start();
@@ -137,7 +137,7 @@ async fn every_way_to_the_server_works() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn connections_are_named_and_speak_resp3() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());

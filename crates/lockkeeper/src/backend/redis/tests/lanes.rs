@@ -31,7 +31,7 @@ fn step(name: &str) -> Step {
     Step::Acquire(asking(&target(Layout::Redisson, name), &owner()))
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
@@ -50,7 +50,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     ours_become(&stage, 2).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn on_the_keepers_runtime_there_is_one_connection() {
     let stage = Stage::new().await;
     let engine = Arc::clone(&stage.engine);
@@ -59,7 +59,7 @@ async fn on_the_keepers_runtime_there_is_one_connection() {
     ours_become(&stage, 1).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn runtimes_that_ended_leave_nothing_behind() {
     let stage = Stage::new().await;
     for number in 0..6 {
@@ -82,7 +82,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
 }
 
 /// Engine futures work on any executor, here a thread that parks.
-#[tokio::test]
+#[test(wire)]
 async fn without_a_runtime_the_keepers_does_the_work() {
     struct Unpark(thread::Thread);
     impl Wake for Unpark {

@@ -28,7 +28,7 @@ async fn server_time(stage: &Stage) -> u64 {
     seconds * 1_000_000 + microseconds
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_request_outside_of_its_window_does_nothing() {
     let stage = Stage::new().await;
     let session = stage
@@ -75,7 +75,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
 }
 
 /// The estimate of the server's time is an hour off. One refusal corrects it, and the retry succeeds.
-#[tokio::test]
+#[test(wire)]
 async fn one_refusal_corrects_a_wrong_estimate() {
     let keeper = Keeper::start();
     let server = RedisServer::start();
@@ -106,7 +106,7 @@ async fn one_refusal_corrects_a_wrong_estimate() {
     assert_eq!(answer.reply, Renewed::Held);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn every_answer_brings_its_times() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());

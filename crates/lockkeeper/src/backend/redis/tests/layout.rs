@@ -17,7 +17,7 @@ fn is_about(ttl: i64, wanted: i64) -> bool {
     (wanted - 2000..=wanted).contains(&ttl)
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "x"), owner());
@@ -47,7 +47,7 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_plain_lock_is_a_string_that_peers_understand() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Plain, "x"), owner());
@@ -65,7 +65,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     assert!(stage.busy(&target).await.is_some_and(|left| left <= 10_000));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn only_a_release_publishes_zero_on_the_lock_channel() {
     let stage = Stage::new().await;
     let client = redis::Client::open(stage.server.url()).unwrap();
@@ -106,7 +106,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
     assert_eq!(message.get_channel_name(), "end");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_hold_of_redissons_keeps_us_out_and_stays_as_it_is() {
     let stage = Stage::new().await;
     let target = target(Layout::Redisson, "x");
@@ -133,7 +133,7 @@ async fn a_hold_of_redissons_keeps_us_out_and_stays_as_it_is() {
     stage.granted(&asking(&target, &owner())).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn every_key_has_a_ttl() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -146,7 +146,7 @@ async fn every_key_has_a_ttl() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn inspection_reports_the_stored_state() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -178,7 +178,7 @@ async fn inspection_reports_the_stored_state() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn inspection_knows_other_kinds() {
     let stage = Stage::new().await;
     for (words, kind, holders) in [

@@ -22,7 +22,7 @@ fn number(value: Option<&Vec<u8>>) -> u64 {
     value.map_or(0, |text| String::from_utf8_lossy(text).parse().unwrap())
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn values_are_shown_and_changes_are_made_together() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["SET", "a", "1", "PX", "50000"]).await;
@@ -49,7 +49,7 @@ async fn values_are_shown_and_changes_are_made_together() {
     assert!(!stage.ask::<bool>(&["EXISTS", "gone"]).await);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_decision_not_to_write_writes_nothing() {
     let stage = Stage::new().await;
     let outcome = stage
@@ -62,7 +62,7 @@ async fn a_decision_not_to_write_writes_nothing() {
     assert!(stage.server.keys().await.is_empty());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_change_in_between_is_seen_and_decided_anew() {
     let stage = Stage::new().await;
     let mut meddler = meddler(&stage);
@@ -85,7 +85,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
     assert_eq!(stage.ask::<u64>(&["GET", "a"]).await, 21);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
     let stage = Stage::new().await;
     let mut meddler = meddler(&stage);
@@ -109,7 +109,7 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
     assert!(!stage.ask::<bool>(&["EXISTS", "b"]).await);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn no_update_is_lost_among_many() {
     let stage = Stage::new().await;
     let updates = stage.engine.updates().clone().attempts(1000);
@@ -144,7 +144,7 @@ async fn no_update_is_lost_among_many() {
     .await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn another_kind_of_key_is_reported() {
     let stage = Stage::new().await;
     stage.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
@@ -159,7 +159,7 @@ async fn another_kind_of_key_is_reported() {
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_full_server_refuses_the_whole() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["SET", "gone", "x"]).await;
@@ -184,7 +184,7 @@ async fn a_full_server_refuses_the_whole() {
 }
 
 /// Dropping an update closes its connection, so that its `WATCH` cannot fail a later update.
-#[tokio::test]
+#[test(wire)]
 async fn a_dropped_update_leaves_nothing_watched() {
     let stage = Stage::new().await;
     let updates = stage.engine.updates();
@@ -217,7 +217,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_kept_connection_that_was_cut_is_replaced() {
     let stage = Stage::new().await;
     let write = |_: &[_], changes: &mut Changes| changes.set("a", "1");

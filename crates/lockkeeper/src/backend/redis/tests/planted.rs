@@ -180,7 +180,7 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
     })
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn no_planted_key_makes_a_script_run_long() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
@@ -229,7 +229,7 @@ async fn no_planted_key_makes_a_script_run_long() {
 }
 
 /// In a queue stored in two keys, each request removes one batch of dead entries.
-#[tokio::test]
+#[test(wire)]
 async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
@@ -247,7 +247,7 @@ async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
 }
 
 /// When the queue is full, a new caller gets no entry and retries.
-#[tokio::test]
+#[test(wire)]
 async fn the_queue_length_is_limited() {
     let stage = Stage::new().await;
     let embedded = EmbeddedEngine::new();

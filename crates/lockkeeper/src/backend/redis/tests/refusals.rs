@@ -19,7 +19,7 @@ async fn refusal(stage: &Stage, name: &str) -> (Refusal, Effect, String) {
     .await
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_full_server_grants_nothing_but_renews_and_releases() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -58,7 +58,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn another_kind_is_reported_and_left_alone() {
     let stage = Stage::new().await;
     for (layout, words, found) in [
@@ -98,7 +98,7 @@ async fn another_kind_is_reported_and_left_alone() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn server_states_have_distinct_errors() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
@@ -119,7 +119,7 @@ async fn server_states_have_distinct_errors() {
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_busy_with_somebodys_script_is_not_ready() {
     let stage = Stage::new().await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
@@ -170,7 +170,7 @@ fn user(without: &str, rest: &str) -> String {
     format!("on >hunter2 ~* -@all {} {rest}", granted.join(" "))
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_missing_permission_is_reported_and_nothing_is_written() {
     let server = RedisServer::builder()
         .user("whole", &user("", "&*"))

@@ -5,7 +5,7 @@ use lockkeeper_testkit::wait_until;
 use super::*;
 use crate::engine::WRITER;
 
-#[tokio::test]
+#[test(wire)]
 async fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -41,7 +41,7 @@ async fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_ttl_beyond_the_longest_lease_is_capped() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -66,7 +66,7 @@ async fn a_ttl_beyond_the_longest_lease_is_capped() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_late_renewal_takes_nothing_again() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -80,7 +80,7 @@ async fn a_late_renewal_takes_nothing_again() {
 }
 
 /// A batch too large for one script, with mixed layouts and leases. Each entry gets its own result.
-#[tokio::test]
+#[test(wire)]
 async fn a_big_batch_is_split_and_its_results_are_in_order() {
     let stage = Stage::new().await;
     let holds: Vec<_> = (0..450)
@@ -125,7 +125,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_thousand_holds_take_ten_scripts() {
     let stage = Stage::new().await;
     let entries: Vec<_> = (0..1000)
@@ -147,14 +147,14 @@ async fn a_thousand_holds_take_ten_scripts() {
     assert_eq!(stage.server.calls("evalsha").await - before, 10);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn an_empty_batch_is_answered() {
     let stage = Stage::new().await;
     assert_eq!(stage.renew(Vec::new()).await.unwrap(), []);
 }
 
 /// Redisson's read-write lock can enter a held mutex. The mutex's holder has then lost exclusivity and must learn that.
-#[tokio::test]
+#[test(wire)]
 async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
     let stage = Stage::new().await;
     let mutex = target(Layout::Redisson, "a");

@@ -55,7 +55,7 @@ impl Stage {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_vectors_of_reading() {
     let stage = Stage::new().await;
     let (read, write) = sides("rw");
@@ -84,7 +84,7 @@ async fn the_vectors_of_reading() {
     assert_eq!(stage.release(&read, &a).await, Ok(Released::NotThere));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_vectors_of_writing() {
     let stage = Stage::new().await;
     let (read, write) = sides("rw");
@@ -124,7 +124,7 @@ async fn the_vectors_of_writing() {
     stage.left_about("rw", 10).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_vectors_of_dead_readers() {
     let stage = Stage::new().await;
     let (read, write) = sides("rw");
@@ -163,7 +163,7 @@ async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + 
 }
 
 /// The last reader publishes `0`, which wakes one Redisson waiter per process. `1` wakes all of them.
-#[tokio::test]
+#[test(wire)]
 async fn messages_are_redissons_and_no_others() {
     let stage = Stage::new().await;
     let mut received = listening(&stage).await;
@@ -219,7 +219,7 @@ impl Stage {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn every_key_has_a_ttl_and_one_slot() {
     let stage = Stage::new().await;
     for name in ["plain", "{tag}:plain"] {
@@ -257,7 +257,7 @@ fn hashed_part(key: &str) -> &str {
 }
 
 /// An out-of-memory server refuses new holds, but still renews and releases.
-#[tokio::test]
+#[test(wire)]
 async fn a_full_server_renews_and_frees() {
     let stage = Stage::new().await;
     let (read, write) = sides("full");
@@ -301,7 +301,7 @@ async fn a_full_server_renews_and_frees() {
 }
 
 /// A batch mixes readers, writers and leases. Each gets its own result, and other holders' keys are unchanged.
-#[tokio::test]
+#[test(wire)]
 async fn a_batch_renews_readers_by_their_own_keys() {
     let stage = Stage::new().await;
     let mut entries = Vec::new();
@@ -339,7 +339,7 @@ async fn a_batch_renews_readers_by_their_own_keys() {
     stage.left_about("beside", 30).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn two_hundred_readers_of_many_names_take_two_scripts() {
     let stage = Stage::new().await;
     let mut entries = Vec::new();

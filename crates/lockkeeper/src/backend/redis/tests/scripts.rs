@@ -7,7 +7,7 @@ use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
 use crate::backend::redis::loading::all;
 
-#[tokio::test]
+#[test(wire)]
 async fn the_server_gives_the_same_hashes() {
     let stage = Stage::new().await;
     for script in all() {
@@ -16,7 +16,7 @@ async fn the_server_gives_the_same_hashes() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -46,7 +46,7 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
 }
 
 /// Most pairs are uncontended, so each further command slows down most users.
-#[tokio::test]
+#[test(wire)]
 async fn an_uncontended_pair_runs_few_commands() {
     let stage = Stage::new().await;
     // A new name costs as much as a known one.
@@ -87,7 +87,7 @@ async fn an_uncontended_pair_runs_few_commands() {
 }
 
 /// A restart forgets the scripts, cuts the connections and loses the data, all at once.
-#[tokio::test]
+#[test(wire)]
 async fn a_restarted_server_is_used_again() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());

@@ -87,7 +87,7 @@ fn add(permits: i64) -> Action {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
     let stage = Stage::new().await;
     let mut messages_seen = Subscriber::new(&stage).await;
@@ -129,7 +129,7 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
 }
 
 /// The test vector for Redisson's `RSemaphore`.
-#[tokio::test]
+#[test(wire)]
 async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     let stage = Stage::new().await;
     let mut messages_seen = Subscriber::new(&stage).await;
@@ -202,7 +202,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
 
 /// The test vector for Redisson's expirable semaphore. Redisson publishes the number of released permits, and we
 /// publish the number available.
-#[tokio::test]
+#[test(wire)]
 async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let stage = Stage::new().await;
     let mut messages_seen = Subscriber::new(&stage).await;
@@ -290,7 +290,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn any_next_step_reclaims_expired_permits() {
     let stage = Stage::new().await;
     let target = of(&SEMAPHORE, "s");
@@ -321,7 +321,7 @@ async fn any_next_step_reclaims_expired_permits() {
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10", "never twice");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn renewal_moves_ends_on_and_takes_nothing_again() {
     let stage = Stage::new().await;
     let target = of(&SEMAPHORE, "s");
@@ -378,7 +378,7 @@ async fn renewal_moves_ends_on_and_takes_nothing_again() {
     assert!(left().await <= 2_000);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     let stage = Stage::new().await;
     let (target, counter) = (of(&SEMAPHORE, "s"), of(&COUNTING_SEMAPHORE, "c"));
@@ -418,7 +418,7 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_number_is_reported_by_its_known_kind() {
     let stage = Stage::new().await;
     let kind = async |name: &str| stage.inspect(&of(&COUNTING_SEMAPHORE, name)).await.kind;
@@ -446,7 +446,7 @@ async fn a_number_is_reported_by_its_known_kind() {
 }
 
 /// From mike-marcacci/node-redlock#64.
-#[tokio::test]
+#[test(wire)]
 async fn names_with_tags_keep_their_keys_together() {
     let stage = Stage::new().await;
     let target = of(&SEMAPHORE, "{slots}:7");

@@ -41,7 +41,7 @@ async fn channels_become(stage: &Stage, wanted: &[&str]) {
     .await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     let stage = Stage::new().await;
     let (a, b) = (subscribed(&stage, "a").await, subscribed(&stage, "b").await);
@@ -60,7 +60,7 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     channels_become(&stage, &[]).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_lock_that_is_freed_wakes_its_waiters() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -76,7 +76,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn probes_are_sent_only_while_a_caller_waits() {
     let stage = Stage::on(RedisServer::start(), |config| {
         config.with_heartbeat(Duration::from_millis(20))
@@ -97,7 +97,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
 }
 
 /// The connection is half-open: it discards all traffic and is never closed.
-#[tokio::test]
+#[test(wire)]
 async fn a_half_dead_link_is_noticed_and_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -119,7 +119,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     is_delivered(&stage, channel).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -147,7 +147,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     channels_become(&stage, &["channel0"]).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_that_was_away_is_listened_to_again() {
     let stage = Stage::new().await;
     let subscription = subscribed(&stage, "a").await;
@@ -165,7 +165,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
 }
 
 /// A channel that the user may not access stays silent, without affecting other channels.
-#[tokio::test]
+#[test(wire)]
 async fn a_refused_subscription_does_not_spoil_the_next() {
     let server = RedisServer::builder()
         .user("bob", "on >hunter2 ~* +@all resetchannels &allowed*")
@@ -185,7 +185,7 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
 }
 
 /// After rapid subscribes and unsubscribes, the last one decides the channel's state.
-#[tokio::test]
+#[test(wire)]
 async fn channels_that_come_and_go_quickly_end_as_wanted() {
     let stage = Stage::new().await;
     let other = subscribed(&stage, "other").await;
@@ -206,7 +206,7 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     is_delivered(&stage, other.channel()).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn an_engine_that_is_gone_leaves_no_connection() {
     let stage = Stage::new().await;
     let subscription = subscribed(&stage, "a").await;

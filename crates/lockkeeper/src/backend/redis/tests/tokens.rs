@@ -20,7 +20,7 @@ fn is_exhausted(outcome: &Result<Acquired, StepError>) -> bool {
     )
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -41,7 +41,7 @@ async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn tokens_follow_the_servers_time_and_rise_through_blocks() {
     let stage = Stage::new().await;
     let target = target(Layout::Redisson, "a");
@@ -62,7 +62,7 @@ async fn tokens_follow_the_servers_time_and_rise_through_blocks() {
     assert_eq!(next, first + u64::from(block));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn both_layouts_of_a_name_share_its_tokens() {
     let stage = Stage::new().await;
     let (hash, plain) = (target(Layout::Redisson, "a"), target(Layout::Plain, "a"));
@@ -75,7 +75,7 @@ async fn both_layouts_of_a_name_share_its_tokens() {
     assert_eq!(stage.granted(&asking(&plain, &owner())).await.0, first + 5_000_000);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Plain, "a"), owner());
@@ -85,7 +85,7 @@ async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
     assert!(stage.busy(&target).await.is_some(), "still held");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn only_the_holder_writes_a_token_back() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -101,7 +101,7 @@ async fn only_the_holder_writes_a_token_back() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_name_and_its_hash_tag_have_their_own_grant_records() {
     let stage = Stage::new().await;
     let [bare, tagged] = ["x", "{x}"].map(|name| asking(&target(Layout::Plain, name), &owner()));
@@ -110,7 +110,7 @@ async fn a_name_and_its_hash_tag_have_their_own_grant_records() {
     assert_eq!(stage.granted(&bare).await, tokens);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_late_release_leaves_the_next_holder_and_its_record_alone() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -123,7 +123,7 @@ async fn a_late_release_leaves_the_next_holder_and_its_record_alone() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn tokens_continue_rising_after_a_flush_and_a_forced_release() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -137,7 +137,7 @@ async fn tokens_continue_rising_after_a_flush_and_a_forced_release() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
@@ -166,7 +166,7 @@ async fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     assert!((40_000..=50_000).contains(&left), "an existing TTL is kept: {left}");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -190,7 +190,7 @@ async fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
     let stage = Stage::new().await;
     for layout in BOTH {

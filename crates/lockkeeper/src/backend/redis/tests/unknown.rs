@@ -17,7 +17,7 @@ async fn acquire_within(stage: &Stage, acquire: &Acquire, limit: Duration) -> Re
 }
 
 /// The caller gives up on a frozen server. The request must have no effect when the server resumes.
-#[tokio::test]
+#[test(wire)]
 async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -64,7 +64,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -91,7 +91,7 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
 }
 
 /// A request that the driver sends twice takes effect once.
-#[tokio::test]
+#[test(wire)]
 async fn a_repeated_request_changes_nothing() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -113,7 +113,7 @@ async fn a_repeated_request_changes_nothing() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
@@ -145,7 +145,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     .await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn many_callers_share_one_attempt_to_connect() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -166,7 +166,7 @@ async fn many_callers_share_one_attempt_to_connect() {
 }
 
 /// The driver alone would use a black-holed connection for ever.
-#[tokio::test]
+#[test(wire)]
 async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -191,7 +191,7 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     assert!((1..=2).contains(&unanswered), "{unanswered}");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_limit_covers_connecting_too() {
     let stage = Stage::new().await;
     stage.server.freeze();
@@ -211,7 +211,7 @@ async fn the_limit_covers_connecting_too() {
 }
 
 /// Callers are cancelled at any moment. The remaining callers still get their own replies.
-#[tokio::test]
+#[test(wire)]
 async fn dropped_calls_do_not_disturb_the_others() {
     let stage = Stage::new().await;
     let target = target(Layout::Redisson, "a");

@@ -242,7 +242,7 @@ impl MirroredKeys {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 
@@ -310,7 +310,7 @@ mod tests {
         ));
     }
 
-    #[tokio::test]
+    #[test]
     async fn a_read_waits_for_the_census_and_for_the_sessions_own_write() {
         for (keys, changed, written, is_ready) in
             [(3, 0, 4, true), (2, 0, 4, false), (3, 5, 4, false), (3, 0, 5, false)]

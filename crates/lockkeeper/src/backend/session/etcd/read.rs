@@ -118,7 +118,7 @@ fn time_left(lease: &TimeToLiveResponse, cooldown: Option<Duration>) -> Duration
     cooldown.unwrap_or(granted).saturating_sub(granted.saturating_sub(left))
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

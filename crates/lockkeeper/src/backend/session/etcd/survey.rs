@@ -71,7 +71,7 @@ fn check_version(version: &str, out: &mut Findings) {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

@@ -216,7 +216,7 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
     Ok((mode, Some(tls)))
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

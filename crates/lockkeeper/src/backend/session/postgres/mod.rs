@@ -18,7 +18,7 @@ mod watch;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 pub(crate) use self::config::OWN_PARAMETERS;
 pub(crate) use self::config::PostgresConfig;
 use self::database::PostgresDatabase;

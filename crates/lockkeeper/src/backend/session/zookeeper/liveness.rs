@@ -36,7 +36,7 @@ impl SignOfLife {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
 

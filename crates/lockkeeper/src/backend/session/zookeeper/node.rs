@@ -120,7 +120,7 @@ fn parse_own(head: &str) -> Option<(Owner, Role)> {
     Some((owner, role))
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use super::*;
     use crate::backend::session::snapshot::ROLE_WORDS;

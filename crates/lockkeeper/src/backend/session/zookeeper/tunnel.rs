@@ -65,13 +65,13 @@ impl Tunnel {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
 
-    #[tokio::test]
+    #[test]
     async fn another_program_cannot_use_the_tunnel() {
         let (tunnel, (server, mut received)) = (Tunnel::bind().await.unwrap(), tokio::io::duplex(64));
         let mut stranger = TcpStream::connect(tunnel.entrance().unwrap()).await.unwrap();

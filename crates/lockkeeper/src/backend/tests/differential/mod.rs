@@ -81,7 +81,7 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
     walk.end().await
 }
 
-#[test]
+#[test(wire)]
 fn both_engines_answer_alike() {
     needs!(Need::StoppedClock);
     let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(STEPS));
@@ -368,7 +368,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
 ];
 
-#[test]
+#[test(wire)]
 fn every_planted_difference_is_found() {
     needs!(Need::StoppedClock);
     let (seed, server) = (seed(), RedisServer::builder().own_clock().start());

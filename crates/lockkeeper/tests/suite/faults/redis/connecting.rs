@@ -105,13 +105,13 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_single_server() {
     let server = RedisServer::start();
     starts_first_and_follows_the_password(&server.url(), &[&server], &[]).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn sentinels() {
     let group = ReplicatedGroup::builder()
         .replicas(1)
@@ -121,7 +121,7 @@ async fn sentinels() {
     starts_first_and_follows_the_password(&group.url(), &[&group.nodes()[0]], group.sentinels()).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
     // A listing also finds the masters by itself.
@@ -130,7 +130,7 @@ async fn a_cluster() {
     starts_first_and_follows_the_password(&cluster.url(), &cluster.nodes().collect::<Vec<_>>(), &[]).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_quorum() {
     let (masters, url) = independent_masters(3);
     starts_first_and_follows_the_password(&url, &masters.iter().collect::<Vec<_>>(), &[]).await;
@@ -142,7 +142,7 @@ fn server_with_user() -> RedisServer {
         .start()
 }
 
-#[test]
+#[test(wire)]
 fn the_blocking_keeper() {
     let server = server_with_user();
     server.kill();
@@ -168,7 +168,7 @@ fn the_blocking_keeper() {
     assert!(!error.to_string().contains("shop"), "{error}");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_faulty_credentials_function_fails_only_its_attempt() {
     let server = server_with_user();
     let vault = Vault::new("fail");
@@ -198,7 +198,7 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
         .unwrap();
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
     let vault = Vault::new("hang");
     let keeper = vault.builder().connect_lazy("redis+cluster://127.0.0.1:1").unwrap();
@@ -212,7 +212,7 @@ async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
     .await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_blocked_credentials_function_stops_no_renewal() {
     let server = server_with_user();
     let (_unblock_on_drop, blocked) = mpsc::channel::<()>();
@@ -245,7 +245,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
     let passwords = ["one", "two", "three"];
     let servers = passwords.map(|password| RedisServer::builder().password(password).start());
@@ -265,7 +265,7 @@ async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_client_of_the_driver_gives_address_password_and_database() {
     let server = RedisServer::builder().password("hunter2").start();
     let client = redis::Client::open(server.url_for_db(3)).unwrap();

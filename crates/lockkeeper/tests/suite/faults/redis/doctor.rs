@@ -62,7 +62,7 @@ fn user(rules: &str) -> (RedisServer, String) {
     (server, url)
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn everything_works_on_one_server_and_no_quarantine_begins() {
     let server = RedisServer::start();
     let report = diagnose(&format!("{}?quarantine=1m", server.url())).await;
@@ -72,7 +72,7 @@ async fn everything_works_on_one_server_and_no_quarantine_begins() {
     assert_empty([&server]).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn everything_works_on_a_cluster() {
     let cluster = RedisCluster::start(3, false).await;
     assert_healthy(&diagnose(&cluster.url()).await);
@@ -84,7 +84,7 @@ async fn everything_works_on_a_cluster() {
     assert_empty(cluster.nodes()).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_quorum_names_what_it_does_not_offer() {
     let (servers, url) = independent_masters(3);
     let report = diagnose(&url).await;
@@ -93,7 +93,7 @@ async fn a_quorum_names_what_it_does_not_offer() {
     assert_empty(&servers).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn the_guides_user_is_not_warned_of_other_objects() {
     let guide = include_str!("../../../../src/guide/security.md");
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
@@ -118,7 +118,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_missing_command_is_found_by_the_trial_that_needs_it() {
     let check = async |lacking: &str, parameters: &str, what, verdict, detail, id| {
         let (server, url) = user(&format!("~* &* +@all {lacking}"));
@@ -159,7 +159,7 @@ async fn a_missing_command_is_found_by_the_trial_that_needs_it() {
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn stand_ins_for_rented_redis_work() {
     let cases = [
         (Restriction::ChecksSlots, true),
@@ -178,7 +178,7 @@ async fn stand_ins_for_rented_redis_work() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_distant_server_is_slow() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -193,7 +193,7 @@ async fn a_distant_server_is_slow() {
     assert_trial(&diagnose(&proxy.url()).await, "election", Verdict::Slow, "acquired in");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_renewal_that_does_not_arrive_is_found() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -209,7 +209,7 @@ async fn a_renewal_that_does_not_arrive_is_found() {
     assert_eq!(severity(&report, "cannot-lock"), Some(Severity::Serious));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_cancelled_diagnosis_cleans_up() {
     let server = RedisServer::start();
     let url = server.url();

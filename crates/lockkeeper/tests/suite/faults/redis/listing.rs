@@ -28,7 +28,7 @@ async fn ask(server: &RedisServer, words: &[&str]) {
     let _: redis::Value = server.query(&command).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     let server = RedisServer::start();
     let reader = format!("{{rw}}:{JAVA}:rwlock_timeout:1");
@@ -93,7 +93,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
 }
 
 /// A scan must stay cheap on a server with millions of unrelated keys.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn unrelated_keys_are_not_inspected() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.expect("a server");
@@ -114,7 +114,7 @@ async fn unrelated_keys_are_not_inspected() {
 }
 
 /// Large hashes are not transferred, and do not keep the scan from finding locks.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
     // An inspection reads at most 2 MiB of any hash.
@@ -153,7 +153,7 @@ async fn values_larger_than_a_lock_are_not_read() {
     assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Other("hash")), 0));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn listing_scans_in_small_steps_and_never_uses_keys() {
     let server = RedisServer::start();
     let mut all = redis::pipe();
@@ -170,7 +170,7 @@ async fn listing_scans_in_small_steps_and_never_uses_keys() {
     drop(guard);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn every_master_of_a_cluster_is_listed() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();
@@ -187,7 +187,7 @@ async fn every_master_of_a_cluster_is_listed() {
     assert_eq!(listed(&keeper, "order:*").await.unwrap().len(), 40);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(3).start().await;
     let keeper = Keeper::connect(&group.url()).await.unwrap();
@@ -210,7 +210,7 @@ async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_quorum_is_listed_while_a_minority_is_away() {
     let nodes = [RedisServer::start(), RedisServer::start(), RedisServer::start()];
     let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();

@@ -39,7 +39,7 @@ async fn assert_held(other: &Keeper, layout: Layout, names: &[String], restricti
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn holds_that_are_renewed_together_stay_held() {
     join_all(SHARDED.map(async |restriction| {
         let redis = ManagedRedis::start(restriction).await;
@@ -63,7 +63,7 @@ async fn holds_that_are_renewed_together_stay_held() {
     .await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_multi_mutex_excludes_the_callers_of_each_name() {
     for restriction in SHARDED {
         let redis = ManagedRedis::start(restriction).await;
@@ -86,7 +86,7 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn concurrent_acquires_exclude_other_callers() {
     for restriction in SHARDED {
         let redis = ManagedRedis::start(restriction).await;
@@ -104,7 +104,7 @@ async fn concurrent_acquires_exclude_other_callers() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_single_server_gets_batches_whatever_it_withholds() {
     for restriction in [
         Restriction::Renamed(&[]),
@@ -124,7 +124,7 @@ async fn a_single_server_gets_batches_whatever_it_withholds() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn locks_and_operators_need_none_of_the_withheld_commands() {
     let each = WITHHELD_COMMANDS.chunks(1);
     let each = each.flat_map(|one| [Restriction::Renamed(one), Restriction::Forbidden(one)]);
@@ -157,7 +157,7 @@ fn assert_refused<T>(result: Result<T, Error>, cause: &str) {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_server_without_hello_is_refused_for_that() {
     let builder = RedisServer::builder().config("rename-command", "HELLO \"\"");
     let server = builder.password("secret").start();
@@ -176,7 +176,7 @@ async fn a_server_without_hello_is_refused_for_that() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_missing_command_that_is_needed_is_named() {
     let lock = async |url: &str| Keeper::connect(url).await?.mutex("a").lock().await;
     for (commands, parameters) in [
@@ -191,7 +191,7 @@ async fn a_missing_command_that_is_needed_is_named() {
 }
 
 /// The proxy sends `WAIT` and `INFO` to one server, which says nothing about the others.
-#[tokio::test]
+#[test(stores)]
 async fn promises_that_need_one_server_are_refused_behind_a_proxy() {
     let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
     for parameters in ["replicas=1", "quarantine=1m"] {
@@ -200,7 +200,7 @@ async fn promises_that_need_one_server_are_refused_behind_a_proxy() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_lost_hold_names_the_failure_of_its_renewal() {
     let redis = ManagedRedis::start(Restriction::Forbidden(&["WAIT"])).await;
     let keeper = Keeper::connect(redis.url()).await.unwrap();
@@ -218,7 +218,7 @@ async fn a_lost_hold_names_the_failure_of_its_renewal() {
 }
 
 /// A release has no use-by time, so a late copy of a rollback would free a name that the same owner id took again.
-#[tokio::test]
+#[test(stores)]
 async fn a_late_rollback_frees_no_name_of_a_multi_mutex() {
     let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
     let server = redis.servers().next().unwrap();

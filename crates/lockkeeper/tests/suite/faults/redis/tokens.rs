@@ -44,6 +44,7 @@ async fn use_every_lock(keeper: &Keeper, start: &str, is_quorum: bool) {
     assert!(keeper.force_unlock(&name("forced")).await.unwrap());
 }
 
+#[test(stores = [Topology::Single, Topology::Sentinel, Topology::Cluster, Topology::Quorum, Topology::CHECKS_SLOTS, Topology::SHARDING_PROXY])]
 async fn only_clock_keys_stay(topology: Topology) {
     let deployment = Checkout::of(topology).await;
     for round in 0..3 {
@@ -65,26 +66,6 @@ async fn only_clock_keys_stay(topology: Topology) {
     }
 }
 
-macro_rules! on_topologies {
-    ($($name:ident: $topology:ident,)+) => {
-        mod only_clock_keys_stay {
-            $(#[tokio::test]
-            async fn $name() {
-                super::only_clock_keys_stay(super::Topology::$topology).await;
-            })+
-        }
-    };
-}
-
-on_topologies! {
-    on_one_server: Single,
-    with_sentinels: Sentinel,
-    on_a_cluster: Cluster,
-    on_a_quorum: Quorum,
-    on_a_server_that_checks_slots: CHECKS_SLOTS,
-    behind_a_proxy: SHARDING_PROXY,
-}
-
 /// A mark in the future is what a server finds after its clock has stepped back.
 async fn put_clock_ahead(server: &RedisServer, key: &str) -> u64 {
     let mark: f64 = server.query(cmd("ZSCORE").arg(key).arg("")).await;
@@ -93,7 +74,7 @@ async fn put_clock_ahead(server: &RedisServer, key: &str) -> u64 {
     mark
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn tokens_count_on_while_the_clock_is_behind() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
@@ -115,7 +96,7 @@ async fn tokens_count_on_while_the_clock_is_behind() {
 }
 
 /// One keeper knows from its URL that the server checks slots. The other finds out from a refusal.
-#[tokio::test]
+#[test(wire)]
 async fn keepers_agree_on_the_clock_key_of_a_slot() {
     let cluster = RedisCluster::start(1, false).await;
     let server = cluster.master(0);
@@ -130,7 +111,7 @@ async fn keepers_agree_on_the_clock_key_of_a_slot() {
 }
 
 /// A user without the permission to probe cannot know that the server has all keys.
-#[tokio::test]
+#[test(wire)]
 async fn keepers_agree_on_the_clock_key_without_a_probe() {
     let rules = "on >secret ~*clock* ~*order* &* +@all";
     let server = RedisServer::builder().user("u", rules).start();
@@ -144,7 +125,7 @@ async fn keepers_agree_on_the_clock_key_without_a_probe() {
     assert!(guard.tokens().all(|(_, token)| token.get() > mark));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn each_prefix_has_its_own_clock_key() {
     let server = RedisServer::start();
     let connect = async |prefix: &str| {
@@ -158,7 +139,7 @@ async fn each_prefix_has_its_own_clock_key() {
     assert!(lock_once(&blog, "a", Layout::Redisson).await.get() > mark);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_grant_record_is_renewed_and_expires_with_its_hold() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();

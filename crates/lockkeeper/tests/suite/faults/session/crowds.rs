@@ -6,21 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Ensemble, Need, Store, needs, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::{PATIENCE, write_again};
 use crate::fixture::{SessionStore, Site};
-
-super::on_every_store!(
-    fair_waiters_do_not_each_read_the_queue,
-    readers_do_not_each_read_the_queue,
-    multi_mutexes_do_not_each_read_the_queue,
-    a_long_queue_keeps_its_order_when_the_connection_breaks;
-    consensus:
-    permits_do_not_each_read_all_others,
-);
 
 const CALLERS: usize = 300;
 
@@ -92,12 +83,14 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
     assert!(served.iter().map(|one| &one.1).eq(queue.iter().map(|one| &one.owner)));
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     serve_fair_waiters(&keeper, &other, CALLERS, async || {}).await;
     assert_cheap(&site);
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     let cut = async || {
@@ -110,6 +103,7 @@ async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionS
 }
 
 /// The first writer downgrades, so that a new entry takes a position ahead of all waiters.
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     let guard = other.rwlock("hot").write().await.unwrap();
@@ -136,6 +130,7 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     assert_cheap(&site);
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn multi_mutexes_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     let guard = other.mutex("hot").lock().await.unwrap();
@@ -156,6 +151,7 @@ async fn multi_mutexes_do_not_each_read_the_queue(store: SessionStore) {
     assert_cheap(&site);
 }
 
+#[test(multi_thread, long = Store::ALL)]
 async fn permits_do_not_each_read_all_others(store: Store) {
     let (site, keeper, _other) = two_keepers(store.into(), "").await;
     let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
@@ -170,15 +166,13 @@ async fn permits_do_not_each_read_all_others(store: Store) {
     assert_cheap(&site);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
-    needs!(Store::Etcd);
     heartbeats_pass_a_jammed_request(Store::Etcd.into()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_heartbeat_on_postgres_does_not_share_the_fate_of_other_requests() {
-    needs!(Need::Postgres);
     heartbeats_pass_a_jammed_request(SessionStore::Postgres).await;
 }
 
@@ -203,9 +197,8 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
 }
 
 /// A session has only one connection, whose requests are answered in order.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
-    needs!(Store::ZooKeeper);
     let (site, keeper, _other) = two_keepers(Store::ZooKeeper.into(), "").await;
     keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
     site.relay.hold_requests();
@@ -229,9 +222,8 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
 }
 
 /// A keeper first opens a session of two ticks, which may expire before a busy server has confirmed it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_busy_zookeeper_is_not_mistaken_for_another_program() {
-    needs!(Store::ZooKeeper);
     let ensemble = Ensemble::builder(Store::ZooKeeper).tick(Duration::from_millis(1));
     let ensemble = ensemble.start().await;
     let url = ensemble.fresh_url();
@@ -243,11 +235,9 @@ async fn a_busy_zookeeper_is_not_mistaken_for_another_program() {
 }
 
 /// The replies come in waves, so the last callers wait in the client for several response limits.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "part of ./test --consensus: it needs a machine that never stalls etcd for three seconds"]
+#[test(long, multi_thread)]
 async fn a_burst_of_waiters_on_etcd_is_not_taken_for_an_outage() {
     const BURST: usize = 1_000;
-    needs!(Store::Etcd);
     let site = Site::on(Store::Etcd).await;
     let builder = Keeper::builder().unreachable_after(Duration::from_secs(3));
     let (keeper, other) = (builder.connect(&site.relayed_url()).await.unwrap(), site.keeper().await);

@@ -5,17 +5,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Refusal};
-use lockkeeper_testkit::{Ensemble, Store, needs, wait_until, with_parameters};
+use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::PATIENCE;
 use crate::fixture::{SessionStore, Site};
-
-super::on_every_store!(
-    names_that_were_locked_once_leave_nothing,
-    a_later_keeper_sweeps_what_has_ended_and_nothing_else,
-);
 
 /// A site on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
 async fn lazy_site() -> (Site, Client) {
@@ -77,9 +72,8 @@ fn assert_session_full(error: &Error) {
 }
 
 /// No reply arrives until all calls have started, so the keeper must also count what it has only sent.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
-    needs!(Store::ZooKeeper);
     let (site, client) = lazy_site().await;
     let relay = &site.relay;
     let keeper = patient_keeper(&site.relayed_url()).await;
@@ -117,9 +111,8 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     wait_until("room in the session", PATIENCE, async || lock(51).await.is_ok()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent() {
-    needs!(Store::ZooKeeper);
     let (site, client) = lazy_site().await;
     for (name, mode) in [("curator", CreateMode::Container), ("kazoo", CreateMode::Persistent)] {
         let (path, options) = (site.path(name), mode.with_acls(Acls::anyone_all()));
@@ -158,6 +151,7 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     assert_eq!(children(&client, &site.root).await, ["curator", "kazoo"]);
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
     let (site, client) = match store {
         SessionStore::Consensus(Store::ZooKeeper) => lazy_site().map(|(site, client)| (site, Some(client))).await,
@@ -185,6 +179,7 @@ async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
     assert_eq!(left, [""; 0]);
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionStore) {
     let (site, client) = if store == SessionStore::Postgres {
         (Site::on(store).await, None)

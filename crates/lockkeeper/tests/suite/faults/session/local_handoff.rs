@@ -11,14 +11,6 @@ use super::{PATIENCE, enqueue};
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{SessionStore, Site, ms, soon};
 
-super::on_every_store!(
-    one_entry_serves_a_block_of_callers_and_then_another_process,
-    the_budget_ends_by_time,
-    each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant,
-    a_forced_unlock_ends_the_run,
-    later_callers_do_not_cost_a_waiter_its_position,
-);
-
 const NAME: &str = "turns";
 
 type Locking<'a> = BoxFuture<'a, Result<MutexGuard, Error>>;
@@ -46,6 +38,7 @@ async fn begin_run(mutex: &Mutex, waiting: usize) -> (MutexGuard, Vec<Locking<'_
     (soon("the first of the run", queue.remove(0)).await.unwrap(), queue)
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn one_entry_serves_a_block_of_callers_and_then_another_process(store: SessionStore) {
     let site = Site::on(store).await;
     let ((keeper, _clock), other) = tokio::join!(stopped_keeper(&site), site.keeper());
@@ -67,6 +60,7 @@ async fn one_entry_serves_a_block_of_callers_and_then_another_process(store: Ses
     assert!(soon("the next run", queue.remove(0)).await.unwrap().token() > token);
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn the_budget_ends_by_time(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, clock) = stopped_keeper(&site).await;
@@ -80,6 +74,7 @@ async fn the_budget_ends_by_time(store: SessionStore) {
 }
 
 /// The grant takes far longer than the budget.
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, clock) = stopped_keeper(&site).await;
@@ -107,6 +102,7 @@ async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(store: S
     assert_eq!(second.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_forced_unlock_ends_the_run(store: SessionStore) {
     let site = Site::on(store).await;
     let ((keeper, _clock), operator) = tokio::join!(stopped_keeper(&site), site.keeper());
@@ -128,6 +124,7 @@ async fn a_forced_unlock_ends_the_run(store: SessionStore) {
     assert!(soon("a new grant", queue.remove(0)).await.unwrap().token() > token);
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn later_callers_do_not_cost_a_waiter_its_position(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.keeper(), site.keeper());

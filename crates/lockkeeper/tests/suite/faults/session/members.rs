@@ -9,16 +9,6 @@ use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{PATIENCE, enqueue};
 
-super::on_both_stores!(
-    a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts,
-    #[ignore = "waits for an election"]
-    a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts,
-    #[ignore = "takes minutes"]
-    a_hold_and_its_queue_survive_every_fault_of_one_member,
-    #[ignore = "waits for an election"]
-    a_lost_majority_is_an_outage_and_forgets_no_grant,
-);
-
 /// A way in which one member fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemberFault {
@@ -87,6 +77,7 @@ async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
 }
 
 /// On ZooKeeper this fails if pings or reads prove a session, because the follower goes on answering them.
+#[test(multi_thread, stores = Store::ALL)]
 async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(store: Store) {
     if store == Store::Etcd {
         let ensemble = Ensemble::start(store, 3).await;
@@ -113,12 +104,14 @@ async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(s
     assert!(exists_for(&trusting).await);
 }
 
+#[test(multi_thread, long = Store::ALL)]
 async fn a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts(store: Store) {
     let ensemble = quick_to_elect(store).await;
     cut_off_holder(&ensemble, ensemble.leader().await).await;
 }
 
 /// Both keepers use the member that fails, and the fault outlasts their sessions' timeout.
+#[test(multi_thread, long = Store::ALL)]
 async fn a_hold_and_its_queue_survive_every_fault_of_one_member(store: Store) {
     let (ensemble, session_timeout) = (quick_to_elect(store).await, Duration::from_secs(15));
     let mut last_token = None;
@@ -144,6 +137,7 @@ async fn a_hold_and_its_queue_survive_every_fault_of_one_member(store: Store) {
     }
 }
 
+#[test(multi_thread, long = Store::ALL)]
 async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     let ensemble = quick_to_elect(store).await;
     let url = url_from(&ensemble, 0, 3);

@@ -9,8 +9,6 @@ use lockkeeper_testkit::RedisServer;
 use super::PATIENCE;
 use crate::fixture::{SessionStore, Site};
 
-super::on_every_store!(neighbouring_stages_of_a_move_exclude_and_fence_each_other);
-
 /// A row with one fence for each store.
 #[derive(Default)]
 struct Row {
@@ -18,6 +16,7 @@ struct Row {
     count: u32,
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: SessionStore) {
     let redis = RedisServer::start();
     let (old, new) = (redis.url(), Site::on(store).await.url());

@@ -9,11 +9,6 @@ use tokio::task::JoinSet;
 use super::PATIENCE;
 use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_every_store!(
-    a_multi_mutex_gets_names_that_are_never_free,
-    a_multi_mutex_in_all_queues_does_not_deadlock_with_nested_locks,
-);
-
 async fn keepers(store: SessionStore) -> (Keeper, Keeper) {
     let url = Site::on(store).await.url();
     tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap()
@@ -28,6 +23,7 @@ async fn has_entries(keeper: &Keeper, name: &str, count: usize) {
     .await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_multi_mutex_gets_names_that_are_never_free(store: SessionStore) {
     let (keeper, crowd) = keepers(store).await;
     let mut callers = JoinSet::new();
@@ -44,6 +40,7 @@ async fn a_multi_mutex_gets_names_that_are_never_free(store: SessionStore) {
     drop(keeper.multi_mutex(["a", "b"]).wait(PATIENCE).lock().await.unwrap());
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_multi_mutex_in_all_queues_does_not_deadlock_with_nested_locks(store: SessionStore) {
     let (keeper, other) = keepers(store).await;
     let lock = async |name| other.mutex(name).wait(PATIENCE).lock().await.unwrap();

@@ -10,24 +10,6 @@ use lockkeeper_testkit::wait_until;
 use super::PATIENCE;
 use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_every_store!(
-    a_count_down_whose_reply_is_lost_counts_once,
-    a_change_that_arrives_after_its_retry_has_no_effect,
-    an_arrival_whose_reply_is_lost_takes_one_seat,
-    a_participant_that_times_out_before_its_arrival_breaks_the_barrier,
-    a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit,
-    competing_count_downs_all_succeed_and_leave_nothing,
-    competing_processes_never_exceed_the_total,
-    a_permit_is_either_drained_or_granted,
-    permits_go_to_processes_in_arrival_order,
-    a_cancelled_wait_leaves_the_latch,
-    a_large_barrier_opens_and_ends_with_its_keepers,
-    a_dead_process_breaks_its_round_and_returns_its_permits,
-    an_expired_semaphore_frees_its_name_without_its_creator,
-    #[ignore = "waits for a session to expire"]
-    a_count_down_is_not_repeated_in_a_new_session,
-);
-
 /// Part of each request that writes a record for an operation.
 fn write(store: SessionStore) -> &'static str {
     match store {
@@ -61,6 +43,7 @@ async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
 }
 
 /// The record is deleted and created again before the retry, so it cannot say what happened.
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     let site = Site::on(store).await;
     let (latch, other) = (
@@ -79,6 +62,7 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     site.is_without(RECEIPTS).await;
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn a_count_down_is_not_repeated_in_a_new_session(store: SessionStore) {
     let site = Site::on(store).await;
     let (latch, other) = (
@@ -98,6 +82,7 @@ async fn a_count_down_is_not_repeated_in_a_new_session(store: SessionStore) {
 }
 
 /// The late request expects no record, and finds none again.
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore) {
     let site = Site::on(store).await;
     let semaphore = warm_relayed(&site, "30s").await.semaphore("s");
@@ -114,6 +99,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
     }
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: SessionStore) {
     let site = Site::on(store).await;
     let keeper = site.keeper().await;
@@ -137,6 +123,7 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: SessionStore) {
     }
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(store: SessionStore) {
     let site = Site::on(store).await;
     let barrier = warm_relayed(&site, "30s").await.barrier("b", 2);
@@ -146,6 +133,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(stor
     wait_until("the break", PATIENCE, async || barrier.is_broken().await == Ok(true)).await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: SessionStore) {
     let site = Site::on(store).await;
     let semaphore = warm_relayed(&site, "2m").await.semaphore("s").permits(3);
@@ -159,6 +147,7 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Session
     drop(soon(other.acquire_many(3)).await.unwrap());
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(8).await;
@@ -177,6 +166,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
 }
 
 /// All callers find the permits available at the same time.
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn competing_processes_never_exceed_the_total(store: SessionStore) {
     let keepers = Site::on(store).await.keepers(6).await;
     let inside = AtomicU32::new(0);
@@ -198,6 +188,7 @@ async fn competing_processes_never_exceed_the_total(store: SessionStore) {
     assert_eq!(keepers[0].semaphore("s").available_permits().await, Ok(3));
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_permit_is_either_drained_or_granted(store: SessionStore) {
     let site = Site::on(store).await;
     let semaphore = warm_relayed(&site, "30s").await.semaphore("s");
@@ -214,6 +205,7 @@ async fn a_permit_is_either_drained_or_granted(store: SessionStore) {
 }
 
 /// The first waiter wants more than there are, and the third must not take the free permit from the second.
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn permits_go_to_processes_in_arrival_order(store: SessionStore) {
     let keepers = Site::on(store).await.keepers(4).await;
     let held = keepers[3].semaphore("s").permits(2).acquire().await.unwrap();
@@ -231,6 +223,7 @@ async fn permits_go_to_processes_in_arrival_order(store: SessionStore) {
     has_waiters(&keepers[0], "s", 0).await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
     let keeper = Site::on(store).await.keeper().await;
     let latch = keeper.latch("l");
@@ -243,6 +236,7 @@ async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
 }
 
 /// Each process has more participants than fit into one transaction.
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_large_barrier_opens_and_ends_with_its_keepers(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(2).await;
@@ -257,6 +251,7 @@ async fn a_large_barrier_opens_and_ends_with_its_keepers(store: SessionStore) {
     assert!(next.round > met[0].round);
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: SessionStore) {
     let site = Site::on(store).await;
     let (dying, keeper) = (warm_relayed(&site, "3s").await, site.keeper().await);
@@ -272,6 +267,7 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: SessionS
     assert_eq!(permit.unwrap().num_permits(), 1);
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn an_expired_semaphore_frees_its_name_without_its_creator(store: SessionStore) {
     let site = Site::on(store).await;
     let (creator, keeper) = (warm_relayed(&site, "30s").await, site.keeper().await);

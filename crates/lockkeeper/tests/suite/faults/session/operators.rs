@@ -9,15 +9,10 @@ use tokio::time::timeout;
 use super::{PATIENCE, enqueue};
 use crate::fixture::{SessionStore, Site};
 
-super::on_every_store!(
-    a_forced_unlock_reaches_the_holder_without_a_renewal;
-    consensus:
-    a_restored_backup_revives_no_released_entry,
-);
-
 /// No renewal is due during a test.
 const LONG: Duration = Duration::from_secs(3_600);
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStore) {
     let url = with_parameters(&Site::on(store).await.url(), "session-timeout=1h");
     let (keeper, operator) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
@@ -50,6 +45,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     assert_eq!(timeout(PATIENCE, spared.lost()).await, Ok(LossReason::GoneOnServer));
 }
 
+#[test(multi_thread, stores = Store::ALL)]
 async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let url = ensemble.fresh_url() + "?session-timeout=30s";

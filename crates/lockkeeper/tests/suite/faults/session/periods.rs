@@ -8,13 +8,6 @@ use lockkeeper_testkit::{Relay, wait_until};
 use super::{PATIENCE, enqueue};
 use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_every_store!(
-    a_run_whose_session_ends_keeps_its_period,
-    a_grant_that_reached_no_caller_leaves_no_period,
-    a_lost_reply_to_storing_the_period_still_starts_the_run,
-    a_waiter_that_queued_before_the_run_respects_its_period,
-);
-
 /// Part of the request that stores a period.
 const PERIOD: &str = "cool";
 
@@ -39,6 +32,7 @@ async fn wait_until_free(observer: &Keeper) {
     .await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_run_whose_session_ends_keeps_its_period(store: SessionStore) {
     let (observer, job, relay) = observer_and_job(store, "4s").await;
     let _run = job.try_start().await.unwrap().unwrap();
@@ -50,6 +44,7 @@ async fn a_run_whose_session_ends_keeps_its_period(store: SessionStore) {
     assert!(HOUR / 2 < left && left < HOUR, "{left:?}");
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_grant_that_reached_no_caller_leaves_no_period(store: SessionStore) {
     // The last fault lasts until the session has ended, so that another session must remove the period.
     for (holds_request, session_timeout) in [(true, "5m"), (false, "5m"), (false, "4s")] {
@@ -80,6 +75,7 @@ async fn a_grant_that_reached_no_caller_leaves_no_period(store: SessionStore) {
     }
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_lost_reply_to_storing_the_period_still_starts_the_run(store: SessionStore) {
     let (observer, job, relay) = observer_and_job(store, "5m").await;
     relay.hold_replies_from(PERIOD);
@@ -92,6 +88,7 @@ async fn a_lost_reply_to_storing_the_period_still_starts_the_run(store: SessionS
     wait_until_free(&observer).await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_waiter_that_queued_before_the_run_respects_its_period(store: SessionStore) {
     let (observer, job, _relay) = observer_and_job(store, "5m").await;
     let (period, held) = (Duration::from_secs(2), observer.fair_mutex("a").lock().await.unwrap());

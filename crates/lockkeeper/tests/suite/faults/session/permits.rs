@@ -8,14 +8,6 @@ use lockkeeper_testkit::{Store, wait_until};
 use super::{PATIENCE, write_again};
 use crate::fixture::{SOON, SessionStore, Site, soon};
 
-super::on_every_store!(
-    waiters_share_their_requests_and_keep_their_order,
-    concurrent_tries_take_exactly_the_free_permits,
-    followers_leave_permits_to_an_earlier_waiter,
-    a_shared_request_whose_reply_is_lost_leaks_no_permit,
-    a_permit_that_is_gone_fails_no_other_release,
-);
-
 const NAME: &str = "pool";
 
 type Acquiring<'a> = BoxFuture<'a, Result<SemaphorePermit, Error>>;
@@ -44,6 +36,7 @@ async fn queued<'a>(semaphore: &'a Semaphore, count: usize, keeper: &Keeper, ahe
     queue
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn waiters_share_their_requests_and_keep_their_order(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.keeper(), site.keeper());
@@ -61,6 +54,7 @@ async fn waiters_share_their_requests_and_keep_their_order(store: SessionStore) 
     assert_eq!(semaphore.acquired_permits().await, Ok(100));
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn concurrent_tries_take_exactly_the_free_permits(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(2).await;
@@ -73,6 +67,7 @@ async fn concurrent_tries_take_exactly_the_free_permits(store: SessionStore) {
     assert_eq!(semaphores[0].acquired_permits().await, Ok(130));
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn followers_leave_permits_to_an_earlier_waiter(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.keeper(), site.keeper());
@@ -95,6 +90,7 @@ async fn followers_leave_permits_to_an_earlier_waiter(store: SessionStore) {
     }
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.relayed("response-limit=2s"), site.keeper());
@@ -122,6 +118,7 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: SessionStor
     wait_until("the clean-up", SOON, is_unused).await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_permit_that_is_gone_fails_no_other_release(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, operator) = tokio::join!(site.keeper(), site.keeper());

@@ -10,19 +10,6 @@ use tokio::time::sleep;
 use super::{PATIENCE, enqueue};
 use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_every_store!(
-    an_unanswered_request_does_not_shorten_a_later_grant,
-    #[ignore = "waits for a long time limit"]
-    a_silent_server_is_no_busy_lock,
-    an_outage_is_reported_with_the_address_and_the_name,
-    a_waiting_mutex_respects_the_cooldown_of_a_job,
-    a_forced_unlock_needs_the_right_name;
-    consensus:
-    a_waiter_that_is_no_longer_polled_leaves_the_queue,
-    a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
-    an_unlock_during_an_outage_reports_no_loss,
-);
-
 async fn connect(url: &str, session_timeout: &str) -> Keeper {
     let url = format!("{url}?session-timeout={session_timeout}");
     Keeper::connect(&url).await.unwrap()
@@ -49,6 +36,7 @@ async fn waiters(keeper: &Keeper, count: usize) {
     wait_until("the waiters", PATIENCE, agrees).await;
 }
 
+#[test(multi_thread, stores = Store::ALL)]
 async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let url = ensemble.fresh_url();
@@ -70,6 +58,7 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(store: Store) {
     assert!(late.is_err() || guard.state() != HoldState::Held, "{late:?}");
 }
 
+#[test(multi_thread, stores = Store::ALL)]
 async fn an_unlock_during_an_outage_reports_no_loss(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let keeper = connect(&ensemble.fresh_url(), "5m").await;
@@ -86,6 +75,7 @@ async fn an_unlock_during_an_outage_reports_no_loss(store: Store) {
     drop(keeper.mutex("a").wait(PATIENCE).lock().await.unwrap());
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn an_unanswered_request_does_not_shorten_a_later_grant(store: SessionStore) {
     let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
     let held = holder.mutex("a").lock().await.unwrap();
@@ -102,6 +92,7 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(store: SessionStor
     assert!(lease > 2 * PATIENCE - Duration::from_secs(5), "{lease:?}");
 }
 
+#[test(multi_thread, long = SessionStore::ALL)]
 async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     // No heartbeat falls into the wait.
     let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
@@ -116,6 +107,7 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore) {
     let (_, keeper, relay) = direct_and_relayed(store, "5m").await;
     relay.hold();
@@ -125,6 +117,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore
 }
 
 /// On PostgreSQL a watch outlives its connection.
+#[test(multi_thread, stores = Store::ALL)]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {
     let (holder, keeper, relay) = direct_and_relayed(store.into(), "4s").await;
     let _held = holder.mutex("a").lock().await.unwrap();
@@ -138,6 +131,7 @@ async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {
     waiters(&holder, 0).await;
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: SessionStore) {
     let (runner, keeper, _relay) = direct_and_relayed(store, "5m").await;
     let job = runner.job_lock("a").at_least(Duration::from_secs(2));
@@ -148,6 +142,7 @@ async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: SessionStore) {
     assert!(started.elapsed() >= Duration::from_millis(1_990));
 }
 
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_forced_unlock_needs_the_right_name(store: SessionStore) {
     let (keeper, other, _relay) = direct_and_relayed(store, "5m").await;
     let guard = keeper.mutex("a").lock().await.unwrap();

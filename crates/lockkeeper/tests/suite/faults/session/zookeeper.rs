@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::{Credentials, Effect, Error, HoldState, Keeper, MutexGuard, Refusal};
-use lockkeeper_testkit::{Authority, Ensemble, Store, free_address, needs, wait_until};
+use lockkeeper_testkit::{Authority, Ensemble, Store, free_address, wait_until};
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -62,9 +62,8 @@ fn assert_forbidden(error: &Error) {
     assert!(!format!("{error} {error:?}").contains("sesame"));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let (keeper, mut last) = (connect(&site.url()).await, None);
     for _ in 0..3 {
@@ -80,9 +79,8 @@ async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
@@ -91,9 +89,8 @@ async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
     assert!(matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn odd_names_are_separate_locks() {
-    needs!(Store::ZooKeeper);
     let (site, _) = eager_site().await;
     let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     let mut names = [
@@ -121,9 +118,8 @@ async fn odd_names_are_separate_locks() {
     assert_eq!(found, names);
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn waiters_and_observers_leave_no_watch_and_no_node() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     let guard = keeper.mutex("a").lock().await.unwrap();
@@ -144,9 +140,8 @@ async fn waiters_and_observers_leave_no_watch_and_no_node() {
     wait_for_no_nodes(&site, &client).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_node_of_another_program_keeps_its_data_and_children() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     client.mkdir(&site.path("a/settings"), &options).await.unwrap();
@@ -157,9 +152,8 @@ async fn a_node_of_another_program_keeps_its_data_and_children() {
     assert_eq!((&data[..], stat.version, stat.num_children), (&b"data"[..], 1, 1));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let children = [
         "z-lock-2147483646",
@@ -178,9 +172,8 @@ async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_cooldown_outlives_its_keeper_and_then_ends() {
-    needs!(Store::ZooKeeper);
     let (site, _) = eager_site().await;
     let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     for (name, seconds) in [("long", 3_600), ("short", 1)] {
@@ -203,9 +196,8 @@ async fn a_cooldown_outlives_its_keeper_and_then_ends() {
     assert!((3_500..3_600).contains(&left.as_secs()), "{left:?}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
-    needs!(Store::ZooKeeper);
     let (site, _) = eager_site().await;
     let relays = [site.ensemble().relay(0), site.ensemble().relay(0)];
     relays[1].hold();
@@ -227,9 +219,8 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
     assert!(spawn_waiter(&keeper, "b").await.unwrap().token() > successor.token());
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_short_session_timeout_is_raised_to_six_ticks() {
-    needs!(Store::ZooKeeper);
     let (site, _) = eager_site().await;
     let keeper = connect(&(site.url() + "?session-timeout=1s&tick=4s")).await;
     let left = keeper.mutex("a").lock().await.unwrap().remaining();
@@ -239,10 +230,8 @@ async fn a_short_session_timeout_is_raised_to_six_ticks() {
     assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
 }
 
-#[tokio::test]
-#[ignore = "slow"]
+#[test(long)]
 async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
-    needs!(Store::ZooKeeper);
     let ensemble = Ensemble::builder(Store::ZooKeeper)
         .tick(Duration::from_secs(1))
         .start()
@@ -257,9 +246,8 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn each_unusable_member_is_named_with_its_reason() {
-    needs!(Store::ZooKeeper);
     let ((site, _), dead) = (eager_site().await, free_address());
     let silent = site.ensemble().relay(0);
     silent.hold();
@@ -271,9 +259,8 @@ async fn each_unusable_member_is_named_with_its_reason() {
     assert!(text.contains(&format!("{}: timed out", silent.address())), "{text}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_new_root_belongs_to_the_user_who_created_it() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let keeper = connect(&url_with(&site, "shop:sesame@")).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
@@ -286,9 +273,8 @@ async fn a_new_root_belongs_to_the_user_who_created_it() {
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn new_nodes_get_the_acl_of_the_root() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     for login in ["shop:sesame", "office:sesame"] {
         client.auth("digest", login.as_bytes()).await.unwrap();
@@ -316,9 +302,8 @@ async fn new_nodes_get_the_acl_of_the_root() {
     assert!(office.force_unlock("a").await.unwrap());
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
-    needs!(Store::ZooKeeper);
     let (site, client) = eager_site().await;
     let keeper = connect(&site.url()).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
@@ -347,9 +332,8 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn tls_checks_both_certificates() {
-    needs!(Store::ZooKeeper);
     let (authority, stranger) = (Authority::new(), Authority::new());
     let (server, client) = (authority.issue(&["127.0.0.1"]), authority.issue(&["client"]));
     let ensemble = Ensemble::builder(Store::ZooKeeper)

@@ -33,7 +33,7 @@ fn severity(diagnosis: &Diagnosis, id: &str) -> Option<Severity> {
 /// Findings that any test server may have: it has just started, and its version depends on the machine.
 const UNAVOIDABLE: [&str; 2] = ["restarted-lately", "known-faults"];
 
-#[tokio::test]
+#[test(wire)]
 async fn a_good_server_has_nothing_but_notes() {
     let server = RedisServer::builder()
         .append_only()
@@ -51,7 +51,7 @@ async fn a_good_server_has_nothing_but_notes() {
     assert!(server.keys().await.is_empty(), "nothing is written");
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn each_weakness_is_found() {
     for (settings, id, wanted, guarantee) in [
         (vec![], "no-persistence", Severity::Warning, "P1"),
@@ -115,7 +115,7 @@ async fn each_weakness_is_found() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn open_channels_are_reported_only_with_several_users() {
     let server = RedisServer::start();
     let add_user = async |name: &str, channels: &str| {
@@ -129,7 +129,7 @@ async fn open_channels_are_reported_only_with_several_users() {
     assert_eq!(add_user("store", "&redisson_lock__channel:{store:*").await, None);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_master_with_replicas_and_the_replica_are_reported() {
     let master = RedisServer::builder()
         .config("repl-diskless-sync-delay", "0")
@@ -182,7 +182,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     assert_eq!(report.guarantee, None);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn checks_that_the_user_may_not_run_are_reported() {
     let server = RedisServer::builder()
         .user("less", "on >hunter2 ~* &* +@all -config -info")
@@ -195,7 +195,7 @@ async fn checks_that_the_user_may_not_run_are_reported() {
     assert!(!format!("{report:?}").contains("hunter2"));
 }
 
-#[test]
+#[test(wire)]
 fn the_guide_has_every_row() {
     let guide = include_str!("../../../../guide/failover.md");
     let (table, shown) = guide.split_once("| shown by |").unwrap();
@@ -209,7 +209,7 @@ fn the_guide_has_every_row() {
 }
 
 /// A keeper starts a quarantine on a new server, but a diagnosis must not.
-#[tokio::test]
+#[test(wire)]
 async fn a_quarantine_is_reported_and_not_begun() {
     let server = RedisServer::start();
     let url = format!("{}?quarantine=1m", server.url());
@@ -229,7 +229,7 @@ async fn a_quarantine_is_reported_and_not_begun() {
     drop((keeper, lease));
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();
     let url = format!("redis://:wrong-hunter2@{}", server.address());

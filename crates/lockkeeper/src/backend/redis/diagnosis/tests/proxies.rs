@@ -62,7 +62,7 @@ async fn clock_shifting_proxy(server: &RedisServer, nth: usize) -> (String, toki
     rewriting_proxy(server, changing).await
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_clock_that_steps_or_is_off_is_seen() {
     let server = RedisServer::start();
     let report = diagnosis(&server.url()).await;
@@ -83,7 +83,7 @@ async fn a_clock_that_steps_or_is_off_is_seen() {
 }
 
 /// A load balancer sends each connection to another server.
-#[tokio::test]
+#[test(wire)]
 async fn several_servers_behind_one_address_are_found() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -108,7 +108,7 @@ async fn several_servers_behind_one_address_are_found() {
 }
 
 /// The diagnosis fails with the right error, within its time limit.
-#[tokio::test]
+#[test(wire)]
 async fn a_server_that_falls_silent_is_unreachable() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());

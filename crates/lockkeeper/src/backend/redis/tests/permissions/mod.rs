@@ -12,7 +12,7 @@ use crate::backend::recipes::samples;
 use crate::backend::redis::permissions::{BASE, BY_DEPLOYMENT, OBJECT_NEEDS, confining_rule};
 use crate::engine::{MULTI_MUTEX, MUTEX, PLAIN_MUTEX};
 
-#[tokio::test]
+#[test(wire)]
 async fn each_object_works_with_these_commands_and_with_none_less() {
     let mut idle = Vec::new();
     for needs in &*OBJECT_NEEDS {
@@ -38,7 +38,7 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
     );
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn each_object_works_with_these_patterns_and_with_none_less() {
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
@@ -72,7 +72,7 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
     }
 }
 
-#[test]
+#[test(wire)]
 fn the_guide_has_the_same_tables() {
     // Markdown needs a `|` inside a table cell escaped.
     let guide = include_str!("../../../../guide/security.md").replace("\\|", "|");
@@ -107,7 +107,7 @@ fn the_guide_has_the_same_tables() {
     );
 }
 
-#[test]
+#[test(wire)]
 fn the_guide_has_the_key_of_a_quorums_clean_up() {
     const QUORUM_KEY_PREFIX: &str = "lockkeeper_quiet:{";
     for spec in [&MUTEX, &PLAIN_MUTEX, &MULTI_MUTEX] {
@@ -117,7 +117,7 @@ fn the_guide_has_the_key_of_a_quorums_clean_up() {
     assert!(include_str!("../../../../guide/security.md").contains(&row), "{row}");
 }
 
-#[test]
+#[test(wire)]
 fn the_confining_rule_has_the_patterns_of_every_row() {
     let config = RedisConfig::from_url(&format!("redis://host?prefix={PREFIX}")).unwrap();
     let rule = confining_rule(&[&config], false).unwrap();
@@ -131,7 +131,7 @@ fn the_confining_rule_has_the_patterns_of_every_row() {
 }
 
 /// The guide's complete example user can use a mutex.
-#[tokio::test]
+#[test(wire)]
 async fn the_guides_whole_user_works() {
     let guide = include_str!("../../../../guide/security.md");
     let rules = guide
@@ -147,7 +147,7 @@ async fn the_guides_whole_user_works() {
     assert!(trial.everything().await.is_empty());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_user_limited_to_one_prefix_reaches_no_other() {
     for needs in OBJECT_NEEDS.iter().filter(|needs| !specs(&needs.object).is_empty()) {
         let trial = Trial::of(needs).await;
@@ -165,7 +165,7 @@ async fn a_user_limited_to_one_prefix_reaches_no_other() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn each_base_permission_is_needed() {
     let needs = &OBJECT_NEEDS[0];
     let trial = Trial::of(needs).await;

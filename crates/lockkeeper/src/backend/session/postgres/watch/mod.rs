@@ -1,6 +1,6 @@
 //! The watches of a session. Polling is their guarantee, and a notification only makes them faster.
 
-#[cfg(test)]
+#[cfg(all(test, repository))]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};

@@ -17,7 +17,7 @@ fn entry(name: &str, id: i64) -> Entry {
     serde_json::from_value::<EntryRow>(row).unwrap().into_entry(name)
 }
 
-#[tokio::test]
+#[test]
 async fn a_grant_that_overtakes_its_watch_is_kept() {
     let watches = Arc::new(PolledWatches::new(7));
     watches.deliver("a\n2\nowner");
@@ -30,7 +30,7 @@ async fn a_grant_that_overtakes_its_watch_is_kept() {
     assert!(waiter(&watches, "b", 3).now_or_never().is_none());
 }
 
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn a_holder_is_polled_however_many_callers_wait() {
     let watches = Arc::new(PolledWatches::new(7));
     let mut holder = Box::pin(Arc::clone(&watches).watch("held".to_owned(), 1, vec![entry("held", 1)]));

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, soon};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_slot_that_moves_takes_its_locks_along() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -44,7 +44,7 @@ async fn a_slot_that_moves_takes_its_locks_along() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn an_orderly_failover_keeps_held_locks() {
     let cluster = RedisCluster::start(3, true).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -65,7 +65,7 @@ async fn an_orderly_failover_keeps_held_locks() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let cluster = RedisCluster::start(3, true).await;
     let keeper = keeper(&cluster).await;
@@ -94,7 +94,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
 }
 
 /// When a whole shard is down, its locks fail with the reason and all other locks keep working.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_shard_that_is_down_fails_alone() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -131,7 +131,7 @@ async fn a_shard_that_is_down_fails_alone() {
 }
 
 /// A shard that does not answer must not hold up the renewals of others, however many there are.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -164,7 +164,7 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
 }
 
 /// After a failover, the replicated queue is still served and holds do not overlap.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let cluster = RedisCluster::start(3, true).await;
     let name = name_on(&cluster, 0).await;

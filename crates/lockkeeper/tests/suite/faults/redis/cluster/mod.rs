@@ -41,7 +41,7 @@ pub(crate) async fn exists(node: &RedisServer, key: &str) -> bool {
 }
 
 /// With a single-server URL, a cluster node refuses most names. The error suggests the cluster URL.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_cluster_node_behind_a_single_server_url_is_reported() {
     let cluster = RedisCluster::start(2, false).await;
     let keeper = Keeper::connect(&cluster.master(0).url()).await.unwrap();
@@ -50,7 +50,7 @@ async fn a_cluster_node_behind_a_single_server_url_is_reported() {
     assert!(error.to_string().contains("redis+cluster://"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn every_name_is_locked_on_its_own_shard() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -77,7 +77,7 @@ async fn every_name_is_locked_on_its_own_shard() {
 }
 
 /// Helper keys share the slot of the name. From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -111,7 +111,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
 }
 
 /// Redisson's testInCluster and the other read-write lock operations, on every shard.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn read_write_locks_live_on_the_shard_of_their_name() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -157,7 +157,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
 /// The helper keys of semaphores and latches share the name's slot, and messages wake waiters on every shard.
 ///
 /// Redisson's layout has one exception: a latch whose name contains a hash tag. From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -236,7 +236,7 @@ pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
 }
 
 /// Each slot needs a request of its own, and none of them waits for the answer to another.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     const SLOTS: usize = 1_000;
     let cluster = RedisCluster::start(1, false).await;
@@ -289,7 +289,7 @@ async fn names_in_slots_of_their_own(cluster: &RedisCluster, count: usize) -> Ve
     names
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn one_seed_node_is_enough_and_none_is_an_error() {
     let cluster = RedisCluster::start(3, false).await;
     let url = format!("redis+cluster://127.0.0.1:1,{}", cluster.master(2).address());

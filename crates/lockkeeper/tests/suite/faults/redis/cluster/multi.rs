@@ -36,7 +36,7 @@ async fn all_become_free(cluster: &RedisCluster, names: &[String; 3]) {
 }
 
 /// From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -69,7 +69,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
 }
 
 /// Names in the same slot are acquired by one request. From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn names_that_share_a_slot_are_taken_by_one_script() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -90,7 +90,7 @@ async fn names_that_share_a_slot_are_taken_by_one_script() {
 }
 
 /// From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn one_busy_name_on_any_shard_leaves_the_others_free() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -121,7 +121,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
 }
 
 /// From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn another_kind_on_any_shard_is_reported_by_its_name() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -144,14 +144,14 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
 }
 
 /// Sets that span shards neither deadlock nor livelock, in any order of names.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn overlapping_sets_of_all_shards_all_finish() {
     let cluster = RedisCluster::start(3, false).await;
     let keepers = [keeper(&cluster).await, keeper(&cluster).await, keeper(&cluster).await];
     overlap(keepers).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -168,7 +168,7 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
 }
 
 /// While one shard is unreachable, the names on other shards are not kept.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -202,7 +202,7 @@ async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
 
 /// A barrier's keys share the name's slot, and its messages wake participants on every shard.
 /// From mike-marcacci/node-redlock#64.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn barriers_live_on_the_shards_of_their_names() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);

@@ -8,13 +8,7 @@ use lockkeeper_testkit::{RedisServer, assert_invalid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, in_both_layouts, soon, spawn};
-
-in_both_layouts!(
-    a_task_that_ends_early_frees_at_once,
-    a_guard_may_be_dropped_in_any_thread,
-    blocking_calls_in_async_code_are_refused
-);
+use crate::fixture::{Bed, LAYOUTS, soon, spawn};
 
 /// Asserts a quick acquire. With a 30 s lease, that proves a release.
 async fn is_free_soon(other: &Mutex, what: &str) {
@@ -31,6 +25,7 @@ async fn is_free_soon(other: &Mutex, what: &str) {
 }
 
 /// From hexcowboy/rslock#30.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.direct().await;
@@ -40,7 +35,7 @@ async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
 }
 
 /// From hexcowboy/rslock#30.
-#[tokio::test]
+#[test(wire)]
 async fn a_task_that_ends_early_frees_the_embedded_lock() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -114,7 +109,7 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
 }
 
 /// From hexcowboy/rslock#30.
-#[test]
+#[test(wire)]
 fn the_end_of_a_runtime_frees_without_panic_or_hang() {
     let server = RedisServer::start();
     for layout in [Layout::Redisson, Layout::Plain] {
@@ -150,7 +145,7 @@ async fn hold_in_a_task(url: &str, layout: Layout) -> tokio::task::JoinHandle<()
 }
 
 /// From hexcowboy/rslock#30.
-#[test]
+#[test(wire)]
 fn the_end_of_a_runtime_frees_the_embedded_lock() {
     for (how, end) in ends_of_runtimes() {
         let ending = runtime();
@@ -171,6 +166,7 @@ thread_local! {
 
 static OF_THE_PROCESS: std::sync::Mutex<Option<MutexGuard>> = std::sync::Mutex::new(None);
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
     let bed = Bed::new(layout);
     let redis = bed.direct().await;
@@ -228,6 +224,7 @@ async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
     bed.nothing_left().await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.direct().await;
@@ -262,7 +259,7 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
 }
 
 /// The same on a current-thread runtime, where a blocking call would hang for ever.
-#[tokio::test(flavor = "current_thread")]
+#[test(wire)]
 async fn a_blocking_call_on_the_only_thread_is_refused() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;

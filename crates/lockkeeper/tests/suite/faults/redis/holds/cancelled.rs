@@ -10,16 +10,7 @@ use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::{is_acquire, is_release, is_renewal};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    a_call_dropped_at_any_point_leaves_nothing,
-    a_call_dropped_before_its_held_reply_leaves_nothing,
-    a_call_dropped_before_its_held_request_leaves_nothing,
-    a_waiter_dropped_as_it_is_granted_leaves_nothing,
-    a_call_dropped_outside_tokio_is_not_sent_later,
-    many_calls_dropped_at_random_leave_nothing,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 /// The calls that can be dropped.
 #[derive(Clone, Copy, Debug)]
@@ -136,6 +127,7 @@ async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_call_dropped_at_any_point_leaves_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(1000)).await;
@@ -144,7 +136,7 @@ async fn a_call_dropped_at_any_point_leaves_nothing(layout: Layout) {
     bed.nothing_left().await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -224,15 +216,18 @@ async fn drop_while_held(bed: &Bed, held: Held) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_call_dropped_before_its_held_reply_leaves_nothing(layout: Layout) {
     drop_while_held(&Bed::new(layout), Held::Reply).await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
     drop_while_held(&Bed::new(layout), Held::Request).await;
 }
 
 /// The waiter is dropped while the proxy holds its acquire request or the reply.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.mutex(&bed.direct().await, "granted");
@@ -268,6 +263,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
 }
 
 /// Callers of two keepers contend for a few names and are cancelled at random points.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
@@ -309,6 +305,7 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
 }
 
 /// Outside tokio, a request is sent by the keeper's thread, which may still wait for a connection when the call ends.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_call_dropped_outside_tokio_is_not_sent_later(layout: Layout) {
     let bed = Bed::new(layout);
     let handshake = bed.proxy().on(Matcher::command("HELLO")).hold_requests();

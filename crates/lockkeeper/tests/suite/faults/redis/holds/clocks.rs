@@ -7,20 +7,14 @@ use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
 use crate::fixture::clock::SteeredClock;
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    a_machine_that_slept_has_lost_its_holds,
-    a_restored_machine_learns_that_its_hold_expired,
-    a_slow_clock_stays_inside_the_servers_interval,
-    clocks_of_clients_may_differ_by_hours,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 async fn steered(bed: &Bed, clock: &SteeredClock) -> Keeper {
     let builder = Keeper::builder().clock(clock.clone());
     builder.connect(&bed.server().url()).await.unwrap()
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     let bed = Bed::new(layout);
     let clock = SteeredClock::running();
@@ -67,6 +61,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     bed.nothing_left().await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     let bed = Bed::new(layout);
     let clock = SteeredClock::running();
@@ -102,6 +97,7 @@ fn wall_clock() -> u64 {
     u64::try_from(now.as_micros()).unwrap()
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
     let bed = Bed::new(layout);
     // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
@@ -136,6 +132,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
 }
 
 /// From lukas-krecan/ShedLock#231.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     let bed = Bed::new(layout);
     let (early, late) = (SteeredClock::running(), SteeredClock::running());

@@ -51,7 +51,7 @@ async fn record_key(server: &RedisServer) -> String {
     keys().await.remove(0)
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn every_kind_of_hold_names_its_process() {
     let server = RedisServer::start();
     let url = format!("{}?client-name=a%40b:c", server.url());
@@ -92,7 +92,7 @@ async fn every_kind_of_hold_names_its_process() {
     .await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
     let server = RedisServer::start();
     execute(
@@ -120,7 +120,7 @@ async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
     }
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn foreign_holders_and_hostile_records_are_harmless() {
     let server = RedisServer::start();
     plant_dead_holder(&server).await;
@@ -140,7 +140,7 @@ async fn foreign_holders_and_hostile_records_are_harmless() {
     assert_eq!(seen(&server.url(), "dead").await.process, None);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn absence_from_a_quorum_needs_a_reply_from_every_node() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let hosts = servers.each_ref().map(|server| server.address().to_string());
@@ -155,7 +155,7 @@ async fn absence_from_a_quorum_needs_a_reply_from_every_node() {
     assert_eq!(seen(&url, "dead").await.process.unwrap().connected, None);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn holders_are_named_on_every_shard_of_a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();

@@ -8,14 +8,7 @@ use lockkeeper::{Error, HoldState, Layout, Lease};
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::{is_acquire, owners_and_numbers};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    a_grant_after_its_own_lease_is_not_given_out,
-    a_late_grant_to_a_waiter_is_not_given_out,
-    a_try_never_gets_a_late_grant,
-    a_wait_that_ends_meanwhile_ends_typed,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 const LEASE: Duration = ms(400);
 
@@ -47,6 +40,7 @@ async fn warmed_up(bed: &Bed, keeper: &lockkeeper::Keeper) {
     guard.unlock().await.unwrap();
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -65,6 +59,7 @@ async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
     bed.nothing_left().await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     let bed = Bed::new(layout);
     let holder = bed.mutex(&bed.direct().await, "late");
@@ -93,6 +88,7 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     bed.nothing_left().await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_try_never_gets_a_late_grant(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -111,6 +107,7 @@ async fn a_try_never_gets_a_late_grant(layout: Layout) {
     bed.nothing_left().await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;

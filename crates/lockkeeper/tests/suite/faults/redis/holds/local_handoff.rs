@@ -14,20 +14,7 @@ use redis::cmd;
 
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::scripts::{is_acquire, is_release};
-use crate::fixture::{Bed, in_both_layouts, ms, soon};
-
-in_both_layouts!(
-    the_budget_ends_by_time,
-    the_budget_ends_by_count,
-    a_block_of_tokens_stays_within_the_floor,
-    each_local_guard_has_its_whole_fixed_lease,
-    a_hold_lost_by_deadline_is_not_handed_off,
-    a_hold_gone_on_the_server_is_not_handed_off,
-    a_doubtful_hold_is_not_handed_off,
-    another_process_gets_in_under_a_hot_queue,
-    a_try_after_a_drop_waits_for_the_slow_release,
-    a_queue_behind_a_busy_first_attempt_is_not_forgotten,
-);
+use crate::fixture::{Bed, LAYOUTS, ms, soon};
 
 type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>;
 
@@ -85,6 +72,7 @@ fn long_lease() -> Lease {
     Lease::renewed(Duration::from_secs(60))
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn the_budget_ends_by_time(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(ms(20), 1_000_000);
     let turns = Turns::new(layout, builder, long_lease()).await;
@@ -102,6 +90,7 @@ async fn the_budget_ends_by_time(layout: Layout) {
     assert!(third.token().get() > token + 1);
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn the_budget_ends_by_count(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(10), 3);
     let turns = Turns::new(layout, builder, long_lease()).await;
@@ -126,6 +115,7 @@ async fn the_budget_ends_by_count(layout: Layout) {
     );
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
     let budgets = [
         (Keeper::builder(), 1500),
@@ -158,6 +148,7 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let lease = Duration::from_secs(5);
     let trusted = lease - lease / 100 - ms(2) - lease / 10;
@@ -179,6 +170,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     assert!(turns.bed.ttl("turns").await <= 5051);
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     let builder = || Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     for dropped in [false, true] {
@@ -199,6 +191,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, Lease::renewed(ms(900))).await;
@@ -214,6 +207,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     assert_eq!(turns.bed.holder("turns").await.as_deref(), Some(second.owner()));
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, long_lease()).await;
@@ -234,6 +228,7 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     assert_ne!(second.owner(), owner);
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     for budget in [(ms(20), 1_000_000), (Duration::from_secs(10), 200)] {
         let bed = Bed::new(layout);
@@ -284,6 +279,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -300,6 +296,7 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
 }
 
 /// Callers queue behind a direct attempt that is in flight. It is refused, and its caller then waits or gives up.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
     let bed = Bed::new(layout);
     let holder = bed.mutex(&bed.direct().await, "line");

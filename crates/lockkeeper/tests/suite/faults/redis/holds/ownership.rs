@@ -5,15 +5,10 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Layout, Lease, Unlocked};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    a_guard_is_given_up_in_another_thread,
-    a_wait_may_be_longer_than_its_lease
-);
+use crate::fixture::{Bed, LAYOUTS, ms, soon, spawn};
 
 /// Two tasks on one thread are two callers. From redisson/redisson#4467.
-#[tokio::test(flavor = "current_thread")]
+#[test(wire)]
 async fn tasks_of_one_thread_exclude_each_other() {
     for layout in [Layout::Redisson, Layout::Plain] {
         let bed = Bed::new(layout);
@@ -42,6 +37,7 @@ async fn tasks_of_one_thread_exclude_each_other() {
 }
 
 /// From redisson/redisson#4467.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.direct().await, bed.direct().await);
@@ -77,6 +73,7 @@ async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
 }
 
 /// From bsm/redislock#74.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.direct().await, bed.direct().await);

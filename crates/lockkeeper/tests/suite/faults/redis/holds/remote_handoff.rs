@@ -30,7 +30,7 @@ async fn holder(bed: &Bed, keeper: &Keeper) -> MutexGuard {
 }
 
 /// Twenty processes get the lock in arrival order. Each hand-off runs only the release script.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_release_is_the_only_script_of_a_turn() {
     const PROCESSES: usize = 20;
     let bed = Bed::new(Layout::Redisson);
@@ -63,7 +63,7 @@ async fn a_release_is_the_only_script_of_a_turn() {
 }
 
 /// A hand-off grants a short lease at first. The first renewal extends it to the full lease.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second) = (bed.direct().await, bed.direct().await);
@@ -94,7 +94,7 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
 }
 
 /// The release script skips a disconnected waiter, so it causes no delay.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_dead_waiter_costs_nothing() {
     let bed = Bed::new(Layout::Redisson);
     let (first, dead, last) = (bed.direct().await, bed.behind_proxy().await, bed.direct().await);
@@ -124,7 +124,7 @@ async fn a_dead_waiter_costs_nothing() {
 }
 
 /// Each connected but unresponsive waiter delays the queue by a third of its lease.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn frozen_waiters_cost_a_third_of_their_lease_each() {
     for frozen in 1..=2 {
         let bed = Bed::new(Layout::Redisson);
@@ -162,7 +162,7 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each() {
 }
 
 /// Users choose a lease to survive pauses. That must hold right after a hand-off too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_pause_right_after_a_handoff_costs_no_lock() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second) = (bed.direct().await, bed.direct().await);
@@ -186,7 +186,7 @@ async fn a_pause_right_after_a_handoff_costs_no_lock() {
 }
 
 /// Order matters most when holds are long.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn holds_of_more_than_a_second_are_handed_off_in_order() {
     let bed = Bed::new(Layout::Redisson);
     let first = bed.direct().await;
@@ -206,7 +206,7 @@ async fn holds_of_more_than_a_second_are_handed_off_in_order() {
 }
 
 /// The hand-off message is lost with its connection. A retry with the same owner id gets the reserved lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_handoff_message_costs_one_retry() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second) = (
@@ -232,7 +232,7 @@ async fn a_lost_handoff_message_costs_one_retry() {
 }
 
 /// A hand-off message that arrives after another client got the lock is ignored.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_stale_handoff_message_is_ignored() {
     let bed = Bed::new(Layout::Redisson);
     let rechecking = Keeper::builder().recheck(Duration::from_millis(50));
@@ -265,7 +265,7 @@ async fn a_stale_handoff_message_is_ignored() {
 
 /// A request that arrives after its owner's release must leave no queue entry. Otherwise the lock would be handed to a
 /// waiter that is gone.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_late_request_leaves_no_entry_in_the_queue() {
     let bed = Bed::new(Layout::Redisson);
     // Chain two proxies: the near one resets the connection, the far one delays the request.
@@ -293,7 +293,7 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
 }
 
 /// A caller that is cancelled during its hand-off does not block the next waiter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second, third) = (bed.direct().await, bed.behind_proxy().await, bed.direct().await);
@@ -320,7 +320,7 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
 }
 
 /// A multi mutex waits outside the queue. It gets the lock even if the queue is never empty.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_endless_queue_starves_no_outside_waiter() {
     let bed = Bed::new(Layout::Redisson);
     let mut turns = tokio::task::JoinSet::new();
@@ -346,7 +346,7 @@ async fn an_endless_queue_starves_no_outside_waiter() {
 
 /// A planned failover closes no connection. A waiter subscribed at the old master still receives the new master's
 /// messages, and its queue entry was replicated. The release skips this waiter, so it must not publish a grant for it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
     let [old, new] = group.nodes() else {

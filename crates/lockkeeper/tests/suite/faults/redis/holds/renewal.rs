@@ -11,18 +11,7 @@ use lockkeeper_testkit::{Matcher, boot_time_ns, wait_until};
 use redis::cmd;
 
 use crate::fixture::scripts::{is_acquire, is_renewal};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    a_stalled_renewal_is_repeated_within_the_lease,
-    a_black_hole_within_the_lease_does_not_end_the_hold,
-    a_released_lock_is_never_renewed,
-    nothing_is_renewed_after_many_fast_cycles,
-    a_deleted_key_is_reported_and_never_made_again,
-    a_far_too_long_ttl_is_cut_by_the_next_renewal,
-    a_disconnected_holder_notices_the_loss_before_the_next_grant,
-    one_guard_is_extended_any_number_of_times,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 pub(super) const LEASE: Duration = ms(1500);
 
@@ -42,6 +31,7 @@ async fn stays_held(guard: &MutexGuard, other: &Mutex, span: Duration) {
 }
 
 /// From redisson/redisson#775.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.mutex(&bed.direct().await, "stalled");
@@ -63,6 +53,7 @@ async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
 }
 
 /// From redisson/redisson#775.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.mutex(&bed.direct().await, "hole");
@@ -109,6 +100,7 @@ async fn hold_and_release(bed: &Bed, keeper: &Keeper, lease: Duration, round: u3
 }
 
 /// From redisson/redisson#7272.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_released_lock_is_never_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -124,6 +116,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
     assert!(bed.lock_keys().await.is_empty());
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let bed = Bed::recorded(layout);
     let builder = Keeper::builder().local_handoff(false);
@@ -190,6 +183,7 @@ fn key_ttls_follow_their_holds(bed: &Bed) {
     assert!(grants >= 1200, "{grants}");
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -213,6 +207,7 @@ async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
     drop(soon("the lock anew", mutex.lock()).await.unwrap());
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.direct().await;
@@ -269,6 +264,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
 }
 
 /// From hashicorp/consul#18271.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.mutex(&bed.direct().await, "cut");
@@ -301,6 +297,7 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
 }
 
 /// From mike-marcacci/node-redlock#103.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -326,7 +323,7 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
 }
 
 /// Code that blocks the only thread of a runtime does not stop renewal, which has a thread of its own.
-#[tokio::test(flavor = "current_thread")]
+#[test(wire)]
 async fn blocking_code_does_not_starve_renewal() {
     let bed = Arc::new(Bed::new(Layout::Redisson));
     let other = bed.direct().await.mutex("blocked");

@@ -9,14 +9,10 @@ use redis::cmd;
 
 use super::renewal::{LEASE, is_lost};
 use crate::fixture::scripts::{is_renewal, owners_and_numbers};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
-
-in_both_layouts!(
-    a_bad_entry_does_not_hurt_the_batch,
-    a_lost_reply_of_a_batch_hurts_nobody,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon};
 
 /// From redisson/redisson#6883.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -73,6 +69,7 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
 }
 
 /// From redisson/redisson#6883.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(300)).await;

@@ -10,7 +10,7 @@ use crate::fixture::bed::locking;
 use crate::fixture::{PATIENCE, SOON, soon, spawn};
 
 /// `lost()` never completes for a released guard. It must not keep the keeper's connections and thread alive.
-#[tokio::test]
+#[test(wire)]
 async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
@@ -34,7 +34,7 @@ async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
 }
 
 /// Waiters that were cancelled at any point leave no thread, no connection and no subscription behind.
-#[tokio::test]
+#[test(wire)]
 async fn a_keeper_ends_after_its_waiters_were_cancelled() {
     let server = RedisServer::start();
     let other = Keeper::connect(&server.url()).await.unwrap();
@@ -60,7 +60,7 @@ async fn a_keeper_ends_after_its_waiters_were_cancelled() {
 }
 
 /// Only the unlocking task can finish the release, so `try_lock` in that task must not wait for it forever.
-#[tokio::test]
+#[test(wire)]
 async fn a_try_ends_although_an_unlock_is_not_polled() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -79,7 +79,7 @@ async fn a_try_ends_although_an_unlock_is_not_polled() {
 }
 
 /// The polling pause of a direct attempt must not delay the callers that have queued behind it.
-#[tokio::test]
+#[test(wire)]
 async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -105,7 +105,7 @@ async fn an_exhausted_direct_attempt_wakes_the_queue() {
     assert!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_frozen_server_does_not_withhold_the_result() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();

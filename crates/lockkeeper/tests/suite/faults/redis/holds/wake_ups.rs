@@ -10,16 +10,10 @@ use lockkeeper_testkit::Matcher;
 use redis::cmd;
 
 use crate::fixture::bed::locking;
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
-
-in_both_layouts!(
-    short_holds_are_handed_off_in_milliseconds,
-    a_dead_holder_costs_its_lease_and_no_more,
-    a_foreign_holder_that_died_costs_its_lease_and_no_more,
-    a_release_before_hundreds_of_waiters_is_no_herd,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon};
 
 /// A waiter that loses a race waits for the next signal instead of sleeping. From hashicorp/consul#1006.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const KEEPERS: usize = 8;
     const ROUNDS: usize = 6;
@@ -90,6 +84,7 @@ async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
 }
 
 /// A dead holder neither signals nor renews. The waiter needs no keyspace notification.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -104,6 +99,7 @@ async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
 }
 
 /// The holder is another library, which neither renews nor signals.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) {
     let bed = Bed::new(layout);
     if layout == Layout::Plain {
@@ -118,6 +114,7 @@ async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) 
 }
 
 /// Only one of a process's 500 waiters sends requests after a signal.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     const WAITERS: usize = 500;
     let bed = Bed::new(layout);

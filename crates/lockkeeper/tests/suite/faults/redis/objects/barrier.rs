@@ -15,7 +15,7 @@ fn leaves(name: &str) -> Matcher {
 
 /// A participant that times out leaves and breaks the round. If the reply is lost, the retry finds the round broken.
 /// The call must still report its own timeout.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;

@@ -6,16 +6,7 @@ use lockkeeper::{Keeper, Layout, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::acquires;
-use crate::fixture::{Bed, SOON, in_both_layouts, soon, spawn};
-
-in_both_layouts!(
-    a_lost_cooldown_reply_does_not_free_the_name,
-    a_lost_cooldown_request_is_repeated,
-    clean_up_starts_the_cooldown_of_a_dropped_run,
-    a_repeated_cooldown_request_has_one_effect,
-    a_start_that_nobody_took_counts_as_no_run,
-    a_server_without_memory_starts_the_cooldown,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon, spawn};
 
 const LEAST: Duration = Duration::from_secs(50);
 const LIMIT: Duration = Duration::from_millis(200);
@@ -46,6 +37,7 @@ async fn start(bed: &Bed, name: &str) -> (lockkeeper::MutexGuard, Keeper) {
     (run, keeper)
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "unheard").await;
@@ -56,6 +48,7 @@ async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
     assert_cooldown(&bed, &bed.direct().await, "unheard").await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "swallowed").await;
@@ -65,6 +58,7 @@ async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
     assert_cooldown(&bed, &bed.direct().await, "swallowed").await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "dropped").await;
@@ -86,6 +80,7 @@ async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
     assert_cooldown(&bed, &other, "dropped").await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (run, _keeper) = start(&bed, "twice").await;
@@ -99,6 +94,7 @@ async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
 }
 
 /// The caller was cancelled before its grant arrived. No work started, so there is no cooldown.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -115,6 +111,7 @@ async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     assert!(run.is_some());
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_server_without_memory_starts_the_cooldown(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "full").await;

@@ -14,7 +14,7 @@ fn requests(name: &str) -> Matcher {
     Matcher::scripts().containing(name)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_reply_costs_no_term() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy_within(LIMIT).await;
@@ -44,7 +44,7 @@ async fn a_lost_reply_costs_no_term() {
     bed.nothing_is_left_of("lost").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -74,7 +74,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
 }
 
 /// A lost message delays candidates and observers by at most one re-check.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_message_costs_one_recheck() {
     let recheck = Duration::from_millis(600);
     let bed = Bed::new(Layout::Redisson);
@@ -95,7 +95,7 @@ async fn a_lost_message_costs_one_recheck() {
     drop(leadership);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_observation_outlives_an_outage_and_reports_it() {
     let bed = Bed::new(Layout::Redisson);
     let builder = Keeper::builder().unreachable_after(Duration::from_millis(800));
@@ -122,7 +122,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
 }
 
 /// A leader that is cut off stops by its own clock before the next one leads.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_cut_leader_stops_before_the_next_one_leads() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy_within(LIMIT).await;

@@ -96,7 +96,7 @@ fn locking(keeper: &Keeper) -> JoinHandle<Result<(MutexGuard, Instant), Error>> 
 
 /// A dead head delays the queue by one grace period, regardless of its entry's expiry.
 /// From redisson/redisson#1104 and redisson/redisson#3730.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_dead_head_costs_one_grace() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -113,7 +113,7 @@ async fn a_dead_head_costs_one_grace() {
 }
 
 /// The head's process is frozen: it stays subscribed but never reacts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_unresponsive_head_costs_one_grace() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -130,7 +130,7 @@ async fn an_unresponsive_head_costs_one_grace() {
     no_queue_is_left(&bed).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn each_dead_waiter_costs_one_grace() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -147,7 +147,7 @@ async fn each_dead_waiter_costs_one_grace() {
 
 /// The holder and all waiters died. A new caller gets the lock within a lease plus a grace period.
 /// From redisson/redisson#3730.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -162,7 +162,7 @@ async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
 }
 
 /// A Redisson head times out silently while the lock is free. Redisson's own waiters would keep sleeping.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_peer_that_gives_up_in_silence_strands_nobody() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -179,7 +179,7 @@ async fn a_peer_that_gives_up_in_silence_strands_nobody() {
 }
 
 /// On a grant, Redisson subtracts five minutes from every entry's expiry. Our entries must survive that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -201,7 +201,7 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
 }
 
 /// A waiter times out while the server is slow, and its first request to leave is lost. From redisson/redisson#7223.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     let bed = Bed::new(Layout::Redisson);
     let (near, far) = (fair_keeper(&bed).await, keeper_at(&bed.proxy().url()).await);
@@ -219,7 +219,7 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
 }
 
 /// The caller gives up before its enqueue request is answered. Its entry must be removed. From redisson/redisson#7223.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_entry_whose_reply_was_lost_is_removed() {
     let bed = Bed::new(Layout::Redisson);
     let (near, far) = (fair_keeper(&bed).await, keeper_at(&bed.proxy().url()).await);
@@ -237,7 +237,7 @@ async fn an_entry_whose_reply_was_lost_is_removed() {
 }
 
 /// No state of the queue causes busy polling.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn nobody_polls_fast_in_any_state() {
     let bed = Bed::new(Layout::Redisson);
     let (near, far) = (fair_keeper(&bed).await, keeper_at(&bed.proxy().url()).await);
@@ -284,7 +284,7 @@ async fn all_served(callers: JoinSet<Result<Unlocked, Error>>) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -302,7 +302,7 @@ async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
 }
 
 /// Only one waiter polls, and the others get no message.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn all_waiters_are_served_after_the_server_lost_the_queue() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -313,7 +313,7 @@ async fn all_waiters_are_served_after_the_server_lost_the_queue() {
     all_served(callers).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -327,7 +327,7 @@ async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
 }
 
 /// A new Redisson waiter sleeps until the last waiter's timeout, or without a timer if that has passed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn polls_keep_the_last_timeout_in_the_future() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;
@@ -343,7 +343,7 @@ async fn polls_keep_the_last_timeout_in_the_future() {
 }
 
 /// Redisson waits for the whole timeout of a dead head, even if the lock is released early.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_long_lease_does_not_extend_a_dead_waiter() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = fair_keeper(&bed).await;

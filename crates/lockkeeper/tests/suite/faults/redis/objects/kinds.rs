@@ -35,7 +35,7 @@ const KINDS: [Kind; 5] = kinds! {
 };
 
 /// Whatever kind holds the lock, its release wakes a waiter of any other kind.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_release_wakes_waiters_of_every_kind() {
     let bed = Bed::new(Layout::Redisson);
     let holder = bed.direct().await;
@@ -85,7 +85,7 @@ async fn crowd(bed: &Bed, processes: usize) -> JoinSet<()> {
 }
 
 /// A polling waiter gets the lock although the queue is never empty.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
     let bed = Bed::new(Layout::Redisson);
     let _crowd = crowd(&bed, 5).await;
@@ -111,7 +111,7 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
 }
 
 /// Without yields the lock would hardly ever be free, because each release wakes a waiter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
     let bed = Bed::new(Layout::Plain);
     let _crowd = crowd(&bed, 4).await;
@@ -125,7 +125,7 @@ async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
 }
 
 /// In virtual time no time passes between a release and the next acquire, so only a yield lets a poller in.
-#[tokio::test(start_paused = true)]
+#[test(paused)]
 async fn pollers_get_their_turns_however_long_the_holds_are() {
     // Processes, their tasks, and whether those poll too.
     let crowds = [(1, 1, false), (1, 3, false), (1, 3, true), (4, 1, false), (4, 2, true)];

@@ -24,7 +24,7 @@ fn bed_without_signals() -> Bed {
 }
 
 /// A waiter that missed the message learns the latch's result at its next re-check.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_message_only_delays_the_result() {
     let bed = bed_without_signals();
     let (waiter, other) = (unsubscribed_keeper(&bed).await, bed.direct().await);
@@ -51,7 +51,7 @@ async fn a_lost_message_only_delays_the_result() {
 }
 
 /// Redisson only publishes how a latch ended. It stores no result.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_peers_messages_show_how_its_latch_ended() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
@@ -76,7 +76,7 @@ async fn a_peers_messages_show_how_its_latch_ended() {
 }
 
 /// A waiter sets its timer by the latch's TTL, as it does for a lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_latch_that_expires_is_noticed_at_once() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
@@ -91,7 +91,7 @@ async fn a_latch_that_expires_is_noticed_at_once() {
 }
 
 /// A waiter that was disconnected when the latch opened checks again after it resubscribes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -140,7 +140,7 @@ impl<'a> Checks<'a> {
 
 /// The message for a newly set count is not mistaken for a removal. That holds even if a check finds the latch gone
 /// before the opening message arrives.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_count_that_was_set_is_taken_for_no_removal() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
@@ -161,7 +161,7 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
 }
 
 /// An opened latch is reported as open, even if it is set again before the waiter returns.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_opening_is_not_covered_by_the_next_message() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -183,7 +183,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
 }
 
 /// A wait that expires during its last check reports a timeout, because the server was reachable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_last_check_without_time_left_is_no_outage() {
     const LIMIT: Duration = Duration::from_secs(2);
     let bed = Bed::new(Layout::Redisson);

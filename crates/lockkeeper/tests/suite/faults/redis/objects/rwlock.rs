@@ -37,7 +37,7 @@ fn conversions(predicate: fn(&lockkeeper_testkit::proxy::Request) -> bool) -> Ma
 
 /// The release overtakes the subscription. The waiter must not sleep through the 30 s lease.
 /// From redisson/redisson#1763.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_release_before_the_subscription_is_seen() {
     let bed = bed();
     let (holder, waiter) = (bed.direct().await, warm(bed.behind_proxy().await).await);
@@ -61,7 +61,7 @@ async fn a_release_before_the_subscription_is_seen() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_reply_of_a_conversion_costs_nothing() {
     let bed = bed();
     let keeper = warm(bed.behind_proxy().await).await;
@@ -90,7 +90,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
 
 /// A lost reply makes the client revoke the old owner id after the next conversion, repeatedly and for one response
 /// limit. Converting back meanwhile must not reuse that id.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
     let bed = bed();
     let limit = Duration::from_secs(2);
@@ -119,7 +119,7 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
 }
 
 /// Without a reply the client cannot know which hold it has. It relies on neither and releases both.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_unanswered_conversion_leaves_nothing() {
     let bed = bed();
     let builder = Keeper::builder().unreachable_after(ms(600));
@@ -147,7 +147,7 @@ async fn an_unanswered_conversion_leaves_nothing() {
 }
 
 /// The caller is cancelled while the request or its reply is in flight.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_cancelled_conversion_leaves_nothing() {
     let bed = bed();
     let keeper = warm(bed.behind_proxy().await).await;
@@ -187,7 +187,7 @@ async fn convert(lock: &RwLock, upgrade: bool) -> tokio::task::JoinHandle<()> {
 }
 
 /// A read renewal that fails because the hold was just upgraded is not a loss.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let bed = bed();
     let keeper = warm(bed.behind_proxy().await).await;
@@ -213,7 +213,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
 }
 
 /// The upgrade ends the read hold, so no other guard may join that hold meanwhile.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     let bed = bed();
     let lock = warm(bed.behind_proxy().await).await.rwlock("joining");
@@ -229,7 +229,7 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
     let bed = bed();
     let _: i64 = bed
@@ -243,7 +243,7 @@ async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
 }
 
 /// The last release stops the renewal, however often the caller re-entered. From redisson/redisson#7272.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn nothing_is_renewed_after_the_last_release() {
     let bed = bed();
     let keeper = warm(bed.behind_proxy().await).await;
@@ -279,7 +279,7 @@ async fn nothing_is_renewed_after_the_last_release() {
 }
 
 /// After a flush, readers and writers learn of their loss, and new holds are renewed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_flush_while_held_is_reported() {
     let bed = bed();
     let keeper = warm(bed.behind_proxy().await).await;

@@ -27,7 +27,7 @@ fn bed() -> Bed {
 }
 
 /// Many names under load, of both kinds. From redisson/redisson#3573.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
     const NAMES: usize = 100;
     let bed = bed();
@@ -80,7 +80,7 @@ async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
 }
 
 /// A release message arrives long after the waiter went back to sleep. From redisson/redisson#3573.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_late_message_still_wakes_the_waiter() {
     let bed = bed();
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -107,7 +107,7 @@ async fn a_late_message_still_wakes_the_waiter() {
 }
 
 /// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_zero_wait_succeeds_on_a_slow_network() {
     let bed = bed();
     let keeper = bed.behind_proxy().await;
@@ -128,7 +128,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
 }
 
 /// The connection breaks after the server stored the permit, but before the reply. From apache/curator#855.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_reply_costs_no_permit() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -155,7 +155,7 @@ async fn a_lost_reply_costs_no_permit() {
 }
 
 /// The caller is cancelled after the server granted the permits. From apache/curator#855.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_cancelled_acquire_releases_its_permits() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -193,7 +193,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
 }
 
 /// Every script runs twice but takes effect once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_repeated_request_has_one_effect() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -217,7 +217,7 @@ async fn a_repeated_request_has_one_effect() {
 }
 
 /// A count-down whose answer is lost counts once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_reply_counts_down_once() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -235,7 +235,7 @@ async fn a_lost_reply_counts_down_once() {
 }
 
 /// The permits of dead holders become available when their leases expire. From redisson/redisson#4462.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn permits_of_dead_holders_return_within_a_lease() {
     let bed = bed();
     let other = bed.direct().await;
@@ -281,7 +281,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
 }
 
 /// A release whose reply is lost is retried, and returns the permits only once. From apache/curator#855.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_lost_release_takes_effect_once() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -306,7 +306,7 @@ async fn a_lost_release_takes_effect_once() {
 }
 
 /// Objects that are used once with a TTL leave no permanent keys. From redisson/redisson#4100.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn names_used_once_leave_only_keys_that_end() {
     let bed = bed();
     let keeper = bed.direct().await;

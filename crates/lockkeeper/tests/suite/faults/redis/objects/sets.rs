@@ -13,7 +13,7 @@ fn two_beds() -> [Bed; 2] {
     [(); 2].map(|()| Bed::new(Layout::Redisson))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     let [healthy, frozen] = two_beds();
     let (first, second) = (healthy.direct().await, frozen.direct().await);
@@ -37,7 +37,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     frozen.nothing_is_left_of("b").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     let [healthy, frozen] = two_beds();
     let (first, second) = (healthy.direct().await, frozen.direct().await);
@@ -52,7 +52,7 @@ async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     frozen.nothing_is_left_of("b").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_member_that_expires_before_the_last_grant_is_never_returned() {
     let [near, far] = two_beds();
     let (first, second) = (near.direct().await, far.behind_proxy().await);
@@ -74,7 +74,7 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned() {
 }
 
 /// The two kinds of caller sort the servers in opposite orders, and each kind fills the queue of its first one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn crowds_that_know_two_servers_by_other_hosts_all_finish() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let (inside, mut callers) = (Arc::new(tokio::sync::Mutex::new(())), Vec::new());
@@ -102,7 +102,7 @@ async fn crowds_that_know_two_servers_by_other_hosts_all_finish() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.direct().await, bed.direct().await);
@@ -121,7 +121,7 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
 }
 
 /// A waiting set has subscribed to the name, so that channel is confirmed before the one for hand-offs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.direct().await, bed.direct().await);

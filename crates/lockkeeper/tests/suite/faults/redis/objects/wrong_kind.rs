@@ -6,13 +6,7 @@ use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    a_key_of_another_kind_is_refused_and_kept,
-    a_key_that_turns_into_another_kind_ends_the_wait,
-    the_other_layout_is_refused_and_kept,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 /// Commands that each create a key which is not a mutex of this layout.
 fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
@@ -32,6 +26,7 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 }
 
 /// From redisson/redisson#4023.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
@@ -75,6 +70,7 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
 }
 
 /// From redisson/redisson#4023.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.cold().await, bed.cold().await);
@@ -109,6 +105,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
 }
 
 /// From redisson/redisson#4023.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;

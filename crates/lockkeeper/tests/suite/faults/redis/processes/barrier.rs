@@ -28,7 +28,7 @@ async fn came(bed: &Bed, barrier: &Barrier, parties: u32, lease: Duration) -> Wo
 }
 
 /// A killed participant breaks the round within its lease. The next round is not affected.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let bed = Bed::new(Layout::Redisson);
     let barrier = bed.direct().await.barrier("night", 4).lease(LONG);
@@ -54,7 +54,7 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
 }
 
 /// A participant frozen past its lease counts as dead. It finds the round broken when it resumes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_frozen_participant_finds_the_round_broken() {
     let bed = Bed::new(Layout::Redisson);
     let barrier = bed.direct().await.barrier("night", 3).lease(LONG);
@@ -67,7 +67,7 @@ async fn a_frozen_participant_finds_the_round_broken() {
 }
 
 /// Live participants may wait for longer than their leases.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn living_participants_outlast_their_leases() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;

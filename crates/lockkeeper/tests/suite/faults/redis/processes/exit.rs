@@ -5,14 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Layout, Lease, Unlocked};
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    an_exit_with_a_guard_costs_the_lease,
-    an_exit_after_releasing_costs_nothing,
-    killed_holders_cost_at_most_a_lease,
-    a_forked_child_holds_nothing,
-);
+use crate::fixture::{Bed, LAYOUTS, ms, soon, spawn};
 
 const LEASE: Duration = ms(800);
 
@@ -30,6 +23,7 @@ async fn next_within_the_lease(bed: &Bed, name: &str, how: &str) {
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
     let bed = Bed::new(layout);
     // A guard in a variable, and one in a static: neither is ever dropped.
@@ -47,6 +41,7 @@ async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let mutex = bed.mutex(&bed.direct().await, "flushed");
@@ -67,6 +62,7 @@ async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
     let bed = Bed::new(layout);
     let mutex = bed
@@ -93,6 +89,7 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
     bed.nothing_left().await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_forked_child_holds_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let mut worker = Worker::start(&bed.server().url(), layout);

@@ -6,10 +6,9 @@ use lockkeeper::Layout;
 use lockkeeper_testkit::wait_until;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, SOON, in_both_layouts, ms};
+use crate::fixture::{Bed, LAYOUTS, SOON, ms};
 
-in_both_layouts!(processes_race_and_one_begins, a_killed_run_keeps_its_period);
-
+#[test(multi_thread, wire = LAYOUTS)]
 async fn processes_race_and_one_begins(layout: Layout) {
     let bed = Bed::new(layout);
     let mut workers: Vec<_> = (0..3).map(|_| Worker::start(&bed.server().url(), layout)).collect();
@@ -44,6 +43,7 @@ async fn processes_race_and_one_begins(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_killed_run_keeps_its_period(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.direct().await;

@@ -5,19 +5,13 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use super::on_quorums;
+use super::QUORUMS;
 use crate::fixture::{Bed, SOON, ms, soon};
-
-on_quorums! {
-    a_request_still_unsent_at_the_decision_is_revoked_too,
-    a_release_that_depends_on_a_silent_node_holds_up_nobody,
-    a_release_that_depends_on_a_dead_node_holds_up_nobody,
-    a_short_wait_on_slow_nodes_is_no_outage,
-}
 
 const LONG: Lease = Lease::fixed(Duration::from_secs(60));
 
 /// A request that waits for its node's connection may still be sent after the attempt has ended.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let guard = bed.mutex(&first, "a").lease(LONG).lock().await.unwrap();
@@ -42,6 +36,7 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
     marker.unlock().await.unwrap();
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(bed: Bed) {
     let (_keeper, mutex, guard) = bare_majority(&bed).await;
     bed.proxies[0].on(Matcher::any()).hold_requests();
@@ -52,6 +47,7 @@ async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(bed: Bed) {
     again.unlock().await.unwrap();
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(bed: Bed) {
     let (_keeper, mutex, guard) = bare_majority(&bed).await;
     bed.servers[0].kill();
@@ -62,6 +58,7 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(bed: Bed) {
 
 /// A wait too short for any reply times out. After a longer silence, even short waits report the outage.
 /// From leandromoreira/redlock-rb#108.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_short_wait_on_slow_nodes_is_no_outage(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "a").wait(ms(10));
@@ -99,7 +96,7 @@ async fn bare_majority(bed: &Bed) -> (Keeper, Mutex, MutexGuard) {
 }
 
 /// A node that never received a request needs no clean-up, so `close` does not wait for it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     bed.servers[2].freeze();

@@ -5,15 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use lockkeeper::{Lease, Mutex};
 
-use super::on_quorums;
+use super::QUORUMS;
 use crate::fixture::scripts::is_acquire;
 use crate::fixture::{Bed, ms, soon, spawn};
-
-on_quorums! {
-    eight_contenders_all_get_their_turns,
-    tries_that_split_the_nodes_leave_them_free,
-    a_minority_that_is_free_calls_nobody_while_the_lock_is_held,
-}
 
 /// Reads, yields and writes, so that overlapping holders lose an increment.
 async fn increment(counter: &AtomicU64) {
@@ -30,6 +24,7 @@ async fn take_turns(mutex: Mutex, turns: u64, counter: Arc<AtomicU64>) {
     }
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn eight_contenders_all_get_their_turns(bed: Bed) {
     const TURNS: u64 = 8;
     let counter = Arc::new(AtomicU64::new(0));
@@ -46,6 +41,7 @@ async fn eight_contenders_all_get_their_turns(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn tries_that_split_the_nodes_leave_them_free(bed: Bed) {
     let mut mutexes = Vec::new();
     for _ in 0..6 {
@@ -75,6 +71,7 @@ async fn tries_that_split_the_nodes_leave_them_free(bed: Bed) {
 
 /// A refused attempt releases its minority grant without a signal. Otherwise each such release would wake all waiters,
 /// which would repeat the cycle for as long as the lock is held.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let lease = Lease::fixed(ms(60_000));

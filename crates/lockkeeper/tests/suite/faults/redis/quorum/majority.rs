@@ -4,26 +4,11 @@ use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcom
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::on_quorums;
+use super::QUORUMS;
 use crate::fixture::scripts::{acquires, releases};
 use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon, spawn};
 
-on_quorums! {
-    one_holder_on_all_nodes_and_nothing_left_afterwards,
-    tokens_rise_whichever_majority_grants,
-    a_waiter_is_woken_by_a_release,
-    a_refused_attempt_leaves_nothing_behind,
-    busy_members_do_not_matter_while_a_majority_is_free,
-    a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free,
-    too_few_nodes_are_an_outage_and_not_a_holder,
-    a_release_of_an_expired_hold_reports_it_at_once,
-    a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it,
-    inspection_reports_what_a_majority_has_and_what_each_node_has,
-    closing_the_keeper_frees_all_nodes,
-    a_wait_of_zero_is_one_full_attempt,
-    another_kind_of_key_on_a_majority_is_reported,
-}
-
+#[test(multi_thread, stores = QUORUMS)]
 async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let guard = bed.mutex(&first, "a").lock().await.unwrap();
@@ -43,6 +28,7 @@ async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn tokens_rise_whichever_majority_grants(bed: Bed) {
     let keepers = [bed.behind_proxy().await, bed.behind_proxy().await];
     let nodes = bed.servers.len();
@@ -70,6 +56,7 @@ async fn tokens_rise_whichever_majority_grants(bed: Bed) {
     }
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_waiter_is_woken_by_a_release(bed: Bed) {
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     for _ in 0..5 {
@@ -92,6 +79,7 @@ async fn a_waiter_is_woken_by_a_release(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_refused_attempt_leaves_nothing_behind(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let majority = bed.servers.len() / 2 + 1;
@@ -116,6 +104,7 @@ async fn a_refused_attempt_leaves_nothing_behind(bed: Bed) {
 }
 
 /// From redisson/redisson#1175.
+#[test(multi_thread, stores = QUORUMS)]
 async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let nodes = bed.servers.len();
@@ -131,6 +120,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
     }
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let lives = [60_000, 20_000, 40_000, 5_000, 5_000];
@@ -154,6 +144,7 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
 }
 
 /// Held, all down, majority down. From leandromoreira/redlock-rb#108.
+#[test(multi_thread, stores = QUORUMS)]
 async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
     let builder = Keeper::builder().unreachable_after(ms(600));
     let keeper = bed.behind_proxy_with(builder, "response-limit=300ms").await;
@@ -212,6 +203,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
 
 /// A guard knows its own deadline, and the release of an expired hold is not retried.
 /// From go-redsync/redsync#72 and mike-marcacci/node-redlock#313.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let mutex = bed.mutex(&first, "a").lease(Lease::fixed(ms(300)));
@@ -248,6 +240,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
     assert!(bed.proxies.iter().all(|proxy| asked(proxy) <= 2));
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let lease = Lease::renewed(ms(1_500));
@@ -259,6 +252,7 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
     assert_eq!(second.force_unlock("a").await, Ok(false));
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     bed.occupy(0, "a", Some(60_000)).await;
@@ -298,6 +292,7 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
     assert_eq!(found.nodes[1].1, None);
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn closing_the_keeper_frees_all_nodes(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
@@ -307,6 +302,7 @@ async fn closing_the_keeper_frees_all_nodes(bed: Bed) {
     drop(guard);
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_wait_of_zero_is_one_full_attempt(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let _slow: Vec<_> = bed
@@ -318,6 +314,7 @@ async fn a_wait_of_zero_is_one_full_attempt(bed: Bed) {
     soon("one attempt", mutex.lock()).await.unwrap().unlock().await.unwrap();
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let majority = bed.servers.len() / 2 + 1;
@@ -337,7 +334,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
     bed.everywhere("a", 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_failed_write_is_reported_by_each_node() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -361,7 +358,7 @@ async fn a_failed_write_is_reported_by_each_node() {
     assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_unlock_counts_what_earlier_requests_freed() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let keeper = bed.behind_proxy_within(ms(400)).await;

@@ -4,25 +4,9 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, NodeOutcome, Unlocked};
 use lockkeeper_testkit::{Proxy, RedisServer, Rule, wait_until};
 use redis::cmd;
 
-use super::on_quorums;
+use super::QUORUMS;
 use crate::fixture::scripts::{acquires, releases, renewals, write_backs};
 use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon, spawn};
-
-on_quorums! {
-    a_silent_minority_costs_nothing,
-    a_dead_minority_costs_nothing,
-    a_late_grant_belongs_to_the_hold,
-    a_grant_that_comes_after_the_release_is_revoked,
-    lost_answers_are_no_second_hold,
-    a_cancelled_attempt_is_revoked_everywhere,
-    tokens_that_cannot_be_written_back_are_not_given_out,
-    a_hold_is_renewed_while_a_majority_answers_and_no_longer,
-    a_node_that_lost_the_record_is_given_it_again,
-    a_hold_is_gone_only_when_a_majority_reports_it,
-    no_record_is_given_again_after_the_release,
-    an_answer_that_took_longer_than_the_lease_is_worth_nothing,
-    a_failed_attempt_is_undone_on_a_node_that_was_away,
-}
 
 fn minority(bed: &Bed) -> usize {
     bed.servers.len() / 2
@@ -33,6 +17,7 @@ fn majority(bed: &Bed) -> usize {
 }
 
 /// The calls finish while the proxies still hold the minority's traffic. From leandromoreira/redlock-rb#134.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_silent_minority_costs_nothing(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let held: Vec<Rule> = bed.proxies[..minority(&bed)]
@@ -54,6 +39,7 @@ async fn a_silent_minority_costs_nothing(bed: Bed) {
 }
 
 /// From leandromoreira/redlock-rb#134.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_dead_minority_costs_nothing(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     bed.servers[..minority(&bed)].iter().for_each(RedisServer::kill);
@@ -71,6 +57,7 @@ async fn a_dead_minority_costs_nothing(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let late = bed.proxies[0].on(acquires("a")).hold_requests();
@@ -93,6 +80,7 @@ async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_grant_that_comes_after_the_release_is_revoked(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let command = if bed.layout == lockkeeper::Layout::Plain {
@@ -113,6 +101,7 @@ async fn a_grant_that_comes_after_the_release_is_revoked(bed: Bed) {
 }
 
 /// From redisson/redisson#2714 and leandromoreira/redlock-rb#76.
+#[test(multi_thread, stores = QUORUMS)]
 async fn lost_answers_are_no_second_hold(bed: Bed) {
     let keepers = [bed.behind_proxy().await, bed.behind_proxy().await];
     for proxy in &bed.proxies[..majority(&bed)] {
@@ -136,6 +125,7 @@ async fn lost_answers_are_no_second_hold(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     for rounds in [acquires("a"), write_backs("a")] {
@@ -161,6 +151,7 @@ async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
     guard.unlock().await.unwrap();
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn tokens_that_cannot_be_written_back_are_not_given_out(bed: Bed) {
     let keeper = bed.behind_proxy_within(ms(300)).await;
     let held: Vec<Rule> = bed
@@ -176,6 +167,7 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(bed: Bed) {
     guard.unlock().await.unwrap();
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed
@@ -199,6 +191,7 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
     assert_eq!(bed.count("a").await, minority(&bed));
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed
@@ -220,6 +213,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_hold_is_gone_only_when_a_majority_reports_it(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed
@@ -245,6 +239,7 @@ async fn a_hold_is_gone_only_when_a_majority_reports_it(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
+#[test(multi_thread, stores = QUORUMS)]
 async fn no_record_is_given_again_after_the_release(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
@@ -269,6 +264,7 @@ async fn no_record_is_given_again_after_the_release(bed: Bed) {
 }
 
 /// From go-redsync/redsync#72.
+#[test(multi_thread, stores = QUORUMS)]
 async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed
@@ -291,6 +287,7 @@ async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(bed: Bed) {
 }
 
 /// The majority refuses, and the node that granted is temporarily unreachable for the release.
+#[test(multi_thread, stores = QUORUMS)]
 async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     for node in 1..=majority(&bed) {
@@ -307,7 +304,7 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
 }
 
 /// Some nodes refuse while others are unreachable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn each_node_reports_its_own_outcome() {
     let bed = Bed::quorum(5, lockkeeper::Layout::Redisson);
     // One node never answers, and the others may take long on a busy machine.
@@ -344,7 +341,7 @@ async fn each_node_reports_its_own_outcome() {
 }
 
 /// Waiting goes on while any majority of the subscriptions works.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn the_remaining_nodes_wake_a_waiter() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);

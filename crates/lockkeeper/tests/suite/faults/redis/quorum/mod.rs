@@ -9,17 +9,18 @@ mod peers;
 mod restarts;
 mod setup;
 
-/// Runs each named case on three nodes in Redisson's layout, and on five in the plain one.
-macro_rules! on_quorums {
-    ($($case:ident),* $(,)?) => {
-        mod three_redisson { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(crate::fixture::Bed::quorum(3, lockkeeper::Layout::Redisson)).await; }
-        )* }
-        mod five_plain { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(crate::fixture::Bed::quorum(5, lockkeeper::Layout::Plain)).await; }
-        )* }
-    };
+use lockkeeper::Layout;
+
+use crate::fixture::Bed;
+
+/// The number of nodes, and the layout.
+#[derive(Clone, Copy, Debug)]
+struct Nodes(usize, Layout);
+
+const QUORUMS: [Nodes; 2] = [Nodes(3, Layout::Redisson), Nodes(5, Layout::Plain)];
+
+impl From<Nodes> for Bed {
+    fn from(Nodes(count, layout): Nodes) -> Self {
+        Self::quorum(count, layout)
+    }
 }
-use on_quorums;

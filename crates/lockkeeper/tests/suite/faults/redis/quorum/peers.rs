@@ -63,7 +63,7 @@ impl Redlock {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn each_keeps_the_other_out() {
     for nodes in [3, 5] {
         let bed = Bed::quorum(nodes, Layout::Plain);
@@ -89,7 +89,7 @@ async fn each_keeps_the_other_out() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn both_take_turns_and_never_meet() {
     const TURNS: u64 = 10;
     let bed = Bed::quorum(3, Layout::Plain);

@@ -30,7 +30,7 @@ async fn hold_two_of_three(bed: &Bed, first: &Keeper) -> MutexGuard {
     guard
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let first = Keeper::connect(&bed.forgetful_url()).await.unwrap();
@@ -59,7 +59,7 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
 }
 
 /// The first two nodes abstain without a request, so the attempt has failed before the third is asked.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_attempt_that_fails_at_once_leaves_no_record() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let keeper = Keeper::connect(&bed.forgetful_url()).await.unwrap();
@@ -83,7 +83,7 @@ async fn an_attempt_that_fails_at_once_leaves_no_record() {
 }
 
 /// Shows why the uptime rule is needed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn without_the_rule_there_are_two_holders() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     // The URL declares these nodes durable, but they are not.
@@ -95,7 +95,7 @@ async fn without_the_rule_there_are_two_holders() {
 }
 
 /// Without the uptime rule, a holder of four out of five nodes survives one empty restart.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
     let bed = Bed::quorum(5, lockkeeper::Layout::Redisson);
     let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
@@ -122,7 +122,7 @@ async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
 }
 
 /// The hold survives while each node in turn restarts without data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_renewed_hold_outlives_a_rolling_restart() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Plain);
     let first = Keeper::connect(&bed.forgetful_url()).await.unwrap();
@@ -169,7 +169,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
     soon("the rival", rival).await.unwrap().unlock().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let url = bed.forgetful_url().replace("quarantine=1ms", "quarantine=3s");
@@ -199,7 +199,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
 }
 
 /// A node does not vote if the user may not read its uptime, unless it is declared durable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_node_that_does_not_report_its_uptime_does_not_count() {
     let server = || {
         RedisServer::builder()
@@ -222,7 +222,7 @@ async fn a_node_that_does_not_report_its_uptime_does_not_count() {
 }
 
 /// Nodes that may not vote still inspect and release existing holds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_node_that_does_not_count_still_frees_and_inspects() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let holder = bed.behind_proxy().await;
@@ -241,7 +241,7 @@ async fn a_node_that_does_not_count_still_frees_and_inspects() {
 }
 
 /// No node granted anything, so `close` has no clean-up to wait for.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn closing_does_not_wait_for_nodes_that_do_not_count() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let url = bed.forgetful_url().replace("quarantine=1ms", "quarantine=10m");

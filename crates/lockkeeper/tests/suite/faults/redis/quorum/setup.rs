@@ -4,13 +4,10 @@ use lockkeeper::{Effect, Error, Keeper, Lease, NodeOutcome, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::on_quorums;
+use super::QUORUMS;
 use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
 
-on_quorums! {
-    unsupported_objects_are_refused_before_anything_is_sent,
-}
-
+#[test(multi_thread, stores = QUORUMS)]
 async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let sent = keeper.round_trips();
@@ -51,7 +48,7 @@ async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn nodes_that_make_no_majority_are_refused() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let node = |index: usize| bed.proxies[index].url();
@@ -70,7 +67,7 @@ async fn nodes_that_make_no_majority_are_refused() {
 }
 
 /// One server with two addresses must not form a majority. The duplicate may be found long after connecting.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_server_by_two_addresses_has_one_vote() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let nodes = [
@@ -98,7 +95,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn credentials_and_the_database_apply_to_all_nodes() {
     let servers: Vec<_> = (0..3)
         .map(|_| {
@@ -131,7 +128,7 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
     assert!(nodes.iter().filter(|node| denied(&node.1)).count() >= 2, "{nodes:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn connecting_needs_a_majority_and_no_more() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     bed.servers[1].kill();

@@ -5,7 +5,7 @@ use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::assert_invalid;
 
-#[tokio::test]
+#[test(stores)]
 async fn an_open_server_elsewhere_works_and_is_a_finding() {
     let server = RedisServer::start();
     // The short form of the loopback address counts as another machine.
@@ -17,7 +17,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     assert_eq!(finding.map(|finding| finding.severity), Some(Severity::Warning));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn missing_credentials_are_refused_on_request() {
     for url in [
         "redis://127.0.0.1",

@@ -34,7 +34,7 @@ async fn evals(server: &RedisServer) -> u64 {
     rejected("eval") + rejected("script|load")
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn with_loaded_scripts_everything_works_without_sending_one() {
     let server = server();
     assert_eq!(load_scripts(&server.url()).await[0].1, Ok(()));
@@ -83,7 +83,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     assert_eq!(evals(&server).await, loaded, "nothing but hashes was sent");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_missing_script_error_names_the_remedy() {
     let server = server();
     let keeper = Keeper::connect(&url(&server)).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_missing_script_error_names_the_remedy() {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn loading_without_permission_is_reported() {
     let server = server();
     let error = load_scripts(&url(&server)).await.remove(0).1.unwrap_err();
@@ -122,7 +122,7 @@ async fn loading_without_permission_is_reported() {
 }
 
 /// Any replica may become the master, so scripts are loaded into every server of the deployment.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn scripts_are_loaded_into_replicas_too() {
     let group = ReplicatedGroup::builder().start().await;
     let cluster = RedisCluster::start(2, true).await;

@@ -4,12 +4,11 @@ use std::process::Command;
 
 use lockkeeper::Keeper;
 use lockkeeper_testkit::assert_invalid;
+use lockkeeper_testkit::lanes;
 use rustls::crypto::{CryptoProvider, ring};
 
-const IS_CHILD: &str = "LOCKKEEPER_TEST_PROVIDER";
-
 /// Rustls panics in a program that has both providers and installs neither. So no driver may bring one along.
-#[test]
+#[test(stores)]
 fn each_feature_compiles_only_its_own_provider() {
     for (feature, expected) in [("tls", "aws-lc-rs"), ("tls-ring", "ring"), ("tls-no-provider", "")] {
         let output = Command::new(env!("CARGO"))
@@ -32,16 +31,15 @@ fn each_feature_compiles_only_its_own_provider() {
     }
 }
 
-/// A provider cannot be uninstalled, so this test runs itself in a process of its own.
-#[tokio::test]
-async fn no_provider_is_installed_and_the_programs_own_is_used() {
-    if std::env::var_os(IS_CHILD).is_none() {
-        let name = "faults::redis::security::provider::no_provider_is_installed_and_the_programs_own_is_used";
-        let mut child = Command::new(std::env::current_exe().unwrap());
-        let output = child.args(["--exact", name]).env(IS_CHILD, "").output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        return assert!(text.contains("1 passed"), "{text}");
-    }
+/// A provider cannot be uninstalled, so this needs a process of its own.
+#[test]
+fn no_provider_is_installed_and_the_programs_own_is_used() {
+    let mut worker = lanes::worker("faults::redis::security::provider::installing_a_provider");
+    assert!(worker.status().unwrap().success());
+}
+
+#[test(worker)]
+async fn installing_a_provider() {
     let closed = lockkeeper_testkit::free_address();
     let urls = ["rediss", "etcds", "zookeepers"].map(|scheme| format!("{scheme}://{closed}"));
     for url in &urls {

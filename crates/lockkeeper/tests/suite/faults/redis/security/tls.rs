@@ -46,7 +46,7 @@ async fn fault_of(url: &str) -> (&'static str, String) {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_lock_is_held_and_waited_for_over_tls() {
     needs!(Need::Tls);
     let (server, tls) = start();
@@ -87,7 +87,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     waiting.await.unwrap().unwrap().unlock().await.unwrap();
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn an_untrusted_certificate_is_refused_with_advice() {
     needs!(Need::Tls);
     let (server, tls) = showing(|_| Identity::self_signed(&["localhost"]));
@@ -106,7 +106,7 @@ async fn an_untrusted_certificate_is_refused_with_advice() {
     assert_eq!(fault, "unknown issuer");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_name_must_be_the_certificates() {
     needs!(Need::Tls);
     let (server, tls) = showing(|authority| authority.issue(&["redis.internal"]));
@@ -131,7 +131,7 @@ async fn the_name_must_be_the_certificates() {
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn an_expired_certificate_is_reported_as_such() {
     needs!(Need::Tls);
     let (server, tls) = showing(|authority| authority.issue_expired(&["localhost"]));
@@ -139,7 +139,7 @@ async fn an_expired_certificate_is_reported_as_such() {
     assert_eq!(fault, "out of date", "{text}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_missing_or_untrusted_client_certificate_is_reported() {
     needs!(Need::Tls);
     let (server, tls) = start();
@@ -180,7 +180,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
         .unwrap();
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
     needs!(Need::Tls);
     let (server, tls) = start();
@@ -197,7 +197,7 @@ async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
     assert!(text.contains("rediss://") && !text.contains(SECRET), "{text}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_dead_tls_server_is_unreachable_and_no_fault_of_tls() {
     needs!(Need::Tls);
     let (server, tls) = start();
@@ -212,7 +212,7 @@ async fn a_dead_tls_server_is_unreachable_and_no_fault_of_tls() {
     assert!(error.is_unreachable(), "{error:?}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn bad_files_and_bad_settings_are_reported_before_connecting() {
     needs!(Need::Tls);
     let (server, tls) = start();

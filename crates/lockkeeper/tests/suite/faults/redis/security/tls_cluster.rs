@@ -43,7 +43,7 @@ async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
     needs!(Need::Tls);
     let (cluster, tls) = start("127.0.0.1", false, |node| node).await;
@@ -87,7 +87,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     needs!(Need::Tls);
     let (cluster, tls) = start("127.0.0.1", true, |node| node).await;
@@ -111,7 +111,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     are_encrypted([cluster.master(1), cluster.replica(2)].into_iter()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn nodes_are_verified_by_announced_or_configured_names() {
     needs!(Need::Tls);
     let announced = |node: ServerBuilder| {
@@ -140,7 +140,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     needs!(Need::Tls);
     let (cluster, tls) = start("127.0.0.1", false, |node| node).await;

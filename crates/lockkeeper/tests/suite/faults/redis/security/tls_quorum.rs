@@ -25,7 +25,7 @@ fn masters() -> ([RedisServer; 3], Certificates) {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     needs!(Need::Tls);
     let (masters, tls) = masters();
@@ -60,7 +60,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     waiting.await.unwrap().unwrap().unlock().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn untrusted_masters_are_reported_one_by_one() {
     needs!(Need::Tls);
     let (masters, tls) = masters();

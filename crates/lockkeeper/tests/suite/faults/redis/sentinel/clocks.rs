@@ -14,7 +14,7 @@ use crate::fixture::sentinel::{SOON, is_copied, keeper, soon};
 const MINUTE: i64 = 60_000;
 
 /// All leases expire at once and another client gets the lock. The holder notices at its next renewal.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     needs!(Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
@@ -40,7 +40,7 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
 }
 
 /// Holds survive without getting longer, and tokens rise although the clock went back.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     needs!(Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
@@ -86,7 +86,7 @@ async fn follows_its_clock(group: &ReplicatedGroup) {
 }
 
 /// The replica that takes over is ahead by more than a lease, or behind.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_new_master_with_another_clock_is_no_silent_loss() {
     needs!(Need::CCompiler);
     for ahead in [45_000, -45_000] {
@@ -115,7 +115,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
 }
 
 /// A master restarts without data before sentinels notice, and empties its replicas too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() {
     let group = ReplicatedGroup::builder().down_after(SOON).start().await;
     let (holder, other) = (keeper(&group).await, keeper(&group).await);

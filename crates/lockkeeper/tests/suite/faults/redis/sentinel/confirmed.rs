@@ -23,7 +23,7 @@ fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
 }
 
 /// A grant is on the replicas before its caller has it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_grant_reaches_the_replicas_before_the_caller() {
     let group = cuttable().await;
     let keeper = confirmed_by(&group, 2).await;
@@ -38,7 +38,7 @@ async fn a_grant_reaches_the_replicas_before_the_caller() {
 }
 
 /// The first call spends part of its time limit on loading the script. It must still report the missing replicas.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn the_first_call_reports_missing_replicas_too() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::connect(&format!("{}?replicas=2", server.url())).await.unwrap();
@@ -48,7 +48,7 @@ async fn the_first_call_reports_missing_replicas_too() {
 
 /// One of two replicas is cut off. The grant is refused and undone, so it blocks no later
 /// caller. From redisson/redisson#4706 and redisson/redisson#3994.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn too_few_confirmations_undo_the_grant() {
     let group = cuttable().await;
     let (strict, also, lax) = (
@@ -83,7 +83,7 @@ async fn too_few_confirmations_undo_the_grant() {
 }
 
 /// A multi mutex is one grant. Replicas confirm all its names before the call returns, or none is kept.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn several_names_are_confirmed_or_undone_together() {
     const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
     let group = cuttable().await;
@@ -146,7 +146,7 @@ async fn several_names_are_confirmed_or_undone_together() {
 }
 
 /// Disconnected replicas do not lower the configured number of confirmations. From redisson/redisson#3994.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn disconnected_replicas_count_as_missing() {
     let group = cuttable().await;
     let (all, one) = (confirmed_by(&group, 2).await, confirmed_by(&group, 1).await);
@@ -164,7 +164,7 @@ async fn disconnected_replicas_count_as_missing() {
 }
 
 /// Unless all replicas must confirm, one that lacks the lock may be promoted. From redisson/redisson#3994.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_replica_that_did_not_confirm_may_be_promoted() {
     let group = cuttable().await;
     let keeper = confirmed_by(&group, 1).await;
@@ -189,7 +189,7 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
 
 /// An unconfirmed renewal is retried and counts only once it is confirmed. Otherwise the hold is lost at its deadline,
 /// even though the master renewed it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_renewal_without_confirmation_does_not_count() {
     let group = cuttable().await;
     let keeper = confirmed_by(&group, 2).await;
@@ -227,7 +227,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
 }
 
 /// `WAIT` delays neither the keeper's other calls nor its renewals.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn waiting_for_replicas_blocks_no_other_traffic() {
     let group = cuttable().await;
     let keeper = Keeper::connect(&(group.nodes()[0].url() + "?replicas=2"))
@@ -259,7 +259,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
 
 /// A grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
 /// the failover. With confirmation, it never got the lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
     let careless = keeper_with(&group, "").await;
@@ -307,7 +307,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
 }
 
 /// Inspection never reads from a replica.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn inspection_reads_from_the_master() {
     let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;
     let keeper = keeper_with(&group, "").await;

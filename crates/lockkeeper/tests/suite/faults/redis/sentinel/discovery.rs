@@ -9,7 +9,7 @@ use crate::fixture::ms;
 use crate::fixture::sentinel::{SOON, keeper, soon};
 
 /// Master and sentinels have separate credentials. The master's password may also come from the builder.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn the_master_is_found_by_url_and_by_builder() {
     let group = ReplicatedGroup::builder()
         .replicas(1)
@@ -53,7 +53,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
     let group = ReplicatedGroup::builder().replicas(0).start().await;
     let unknown = group.url().replace(MASTER_NAME, "nobody");
@@ -77,7 +77,7 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
 }
 
 /// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_minority_leads_nobody_to_a_master() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let before = keeper(&group).await;
@@ -108,7 +108,7 @@ async fn a_minority_leads_nobody_to_a_master() {
 }
 
 /// A single sentinel that names another master is ignored, in its messages and in its replies.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let holder = keeper(&group).await;

@@ -9,7 +9,7 @@ use redis::cmd;
 use crate::fixture::{soon, spawn};
 
 /// An attempt that is answered "busy" after the keeper was closed must not queue up and wait.
-#[tokio::test]
+#[test(wire)]
 async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -29,7 +29,7 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
 }
 
 /// `close` waits until an in-flight grant is released.
-#[tokio::test]
+#[test(wire)]
 async fn closing_waits_for_attempts_on_their_way() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -49,7 +49,7 @@ async fn closing_waits_for_attempts_on_their_way() {
 }
 
 /// A waiter held no lock, so `close` must not count it as freed.
-#[tokio::test]
+#[test(wire)]
 async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
     let server = RedisServer::start();
     let other = Keeper::connect(&server.url()).await.unwrap();
@@ -70,7 +70,7 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
     held.unlock().await.unwrap();
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     let server = RedisServer::builder().user("app", "on nopass ~* &* +@all").start();
     let url = format!("redis://app:x@{}", server.address());
@@ -87,7 +87,7 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
 }
 
 /// An unsent request needs no clean-up, so a program's exit does not wait for a dead server.
-#[tokio::test]
+#[test(wire)]
 async fn closing_does_not_wait_for_a_server_that_was_never_asked() {
     let server = RedisServer::start();
     let wait = Duration::from_millis(300);
@@ -115,7 +115,7 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked() {
 }
 
 /// The caller's limit also bounds the removal of a queue entry. An entry that remains is reported.
-#[tokio::test]
+#[test(wire)]
 async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     let server = RedisServer::start();
     let other = Keeper::connect(&server.url()).await.unwrap();
@@ -138,7 +138,7 @@ async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     assert!(!keeper.close_within(Duration::from_secs(10)).await.timed_out);
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());

@@ -81,7 +81,7 @@ fn keys() -> Vec<String> {
     .to_vec()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(long, multi_thread)]
 async fn corrupt_data_is_reported_and_blocks_no_caller() {
     let server = RedisServer::start();
     let mut connection = server.connection().await;

@@ -7,13 +7,9 @@ use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
 use crate::fixture::bed::{locking, traffic};
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
+use crate::fixture::{Bed, LAYOUTS, SOON, soon};
 
-in_both_layouts!(
-    a_flush_while_held_is_reported_and_tokens_rise,
-    releasing_an_expired_lock_returns_at_once,
-);
-
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -43,6 +39,7 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
 
 /// A release with a definite reply is not retried, and the new holder keeps the lock.
 /// From mike-marcacci/node-redlock#313.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);

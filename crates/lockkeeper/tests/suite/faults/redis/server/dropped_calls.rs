@@ -6,9 +6,7 @@ use std::task::Poll;
 use lockkeeper::{Layout, Mutex};
 use lockkeeper_testkit::wait_until;
 
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
-
-in_both_layouts!(dropped_calls_never_mix_replies_up,);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon};
 
 /// Polls `future` at most `polls` times, and drops it if it is still pending.
 async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Output> {
@@ -29,6 +27,7 @@ async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Outpu
 }
 
 /// Dropped calls must not shift replies to other callers. Each reply is checked for data unique to its request.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn dropped_calls_never_mix_replies_up(layout: Layout) {
     const TASKS: u64 = 8;
     const ROUNDS: u32 = 60;

@@ -9,18 +9,10 @@ use redis::cmd;
 
 use crate::fixture::bed::{CLOCK_KEY, reserve_tokens};
 use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
-
-in_both_layouts!(
-    durations_that_are_no_lease_are_refused_before_anything_is_sent,
-    accepted_leases_reach_the_server_whole,
-    numbers_travel_as_decimal_text,
-    the_last_tokens_are_exact_and_then_exhausted,
-    a_record_that_holds_no_token_is_reported_and_left_alone,
-    strange_names_work_or_are_refused,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 /// From redis/redis-py#4279.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.cold().await, bed.cold().await);
@@ -76,6 +68,7 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn accepted_leases_reach_the_server_whole(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -105,6 +98,7 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn numbers_travel_as_decimal_text(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.far_keeper(ms(2000)).await;
@@ -132,6 +126,7 @@ async fn numbers_travel_as_decimal_text(layout: Layout) {
 
 const LAST: u64 = (1 << 53) - 1;
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
@@ -170,6 +165,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     }
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
@@ -212,6 +208,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     drop(mutex.try_lock().await.unwrap());
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn strange_names_work_or_are_refused(layout: Layout) {
     let bed = Bed::new(layout);
     let slots = RedisServer::builder().config("cluster-enabled", "yes").start();
@@ -285,7 +282,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
 }
 
 /// A grant overwrites such keys, so none may be a lock.
-#[tokio::test]
+#[test(wire)]
 async fn names_like_helper_keys_are_refused() {
     let keeper = Keeper::embedded();
     for name in ["lockkeeper_token:{a}", "lockkeeper_yield:{a}", CLOCK_KEY] {

@@ -10,19 +10,7 @@ use redis::cmd;
 use tokio::time::sleep;
 
 use crate::fixture::bed::{locking, traffic};
-use crate::fixture::{Bed, SOON, assert_unreachable, ends_on_time, in_both_layouts, soon, spawn};
-
-in_both_layouts!(
-    waits_end_on_time_with_a_dead_server,
-    waits_end_on_time_with_a_frozen_server,
-    waits_end_on_time_in_a_black_hole,
-    waits_end_on_time_when_refused,
-    waits_end_on_time_while_writes_are_paused,
-    a_black_hole_without_a_reset_is_found_out,
-    polling_ends_on_time_on_a_slow_network,
-    a_cancelled_wait_leaves_the_holder_alone,
-    each_outcome_has_an_error_of_its_own,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, assert_unreachable, ends_on_time, soon, spawn};
 
 /// A fault of the server or the network.
 #[derive(Clone, Copy, Debug)]
@@ -115,32 +103,37 @@ async fn waits_end_on_time(layout: Layout, fault: Fault) {
 }
 
 /// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn waits_end_on_time_with_a_dead_server(layout: Layout) {
     waits_end_on_time(layout, Fault::Killed).await;
 }
 
 /// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn waits_end_on_time_with_a_frozen_server(layout: Layout) {
     waits_end_on_time(layout, Fault::Frozen).await;
 }
 
 /// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn waits_end_on_time_in_a_black_hole(layout: Layout) {
     waits_end_on_time(layout, Fault::BlackHole).await;
 }
 
 /// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn waits_end_on_time_when_refused(layout: Layout) {
     waits_end_on_time(layout, Fault::Refusing).await;
 }
 
 /// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn waits_end_on_time_while_writes_are_paused(layout: Layout) {
     waits_end_on_time(layout, Fault::Paused).await;
 }
 
 /// A blocking caller has no runtime to provide timers. From redisson/redisson#2790.
-#[test]
+#[test(wire)]
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::blocking_connect(&server.url()).unwrap();
@@ -168,6 +161,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 }
 
 /// All connections are half-open. The keeper replaces them by itself.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(250);
@@ -205,6 +199,7 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
 }
 
 /// Pauses and slow answers are both charged to the budget. From redisson/redisson#5002.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -224,6 +219,7 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
 }
 
 /// A cancelled wait returns no guard and does not disturb the holder. From etcd-io/etcd#10111.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -253,7 +249,7 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
 }
 
 /// `close` has its own time limit and reports what it could not release. From etcd-io/etcd#10111.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -271,6 +267,7 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
 }
 
 /// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
@@ -325,7 +322,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
 }
 
 /// Many clients back off while the server is down, and all of them reconnect.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_restart_is_no_storm_of_connections() {
     const KEEPERS: u64 = 20;
     let bed = Bed::new(Layout::Redisson);

@@ -6,14 +6,10 @@ use lockkeeper::{Error, HoldState, Layout, Lease, LossReason};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::{Bed, SOON, in_both_layouts, soon, spawn};
-
-in_both_layouts!(
-    a_paused_server_costs_the_hold_and_reports_it,
-    a_sleeping_server_costs_the_hold_and_reports_it,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon, spawn};
 
 /// No renewal succeeds, so the hold is lost at its deadline. A late reply does not revive it.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -52,6 +48,7 @@ async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
 }
 
 /// The server does nothing at all for a while.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);

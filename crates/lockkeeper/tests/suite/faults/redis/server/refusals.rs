@@ -9,17 +9,7 @@ use redis::cmd;
 
 use crate::fixture::bed::{locking, traffic};
 use crate::fixture::scripts::{acquires, releases};
-use crate::fixture::{Bed, SOON, in_both_layouts, soon, spawn};
-
-in_both_layouts!(
-    out_of_memory_refuses_acquires_and_nothing_else,
-    a_replica_is_read_only_until_it_is_not,
-    a_server_without_its_master_is_not_ready,
-    too_few_replicas_are_waited_for,
-    a_server_that_cannot_persist_is_waited_for,
-    a_release_that_was_refused_is_repeated,
-    a_missing_permission_is_reported_at_once,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon, spawn};
 
 /// A password that must not appear in any message.
 const CANARY: &str = "canary-5f2b";
@@ -54,6 +44,7 @@ async fn configure(bed: &Bed, name: &str, value: &str) {
     let () = bed.ask(cmd("CONFIG").arg("SET").arg(name).arg(value)).await;
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -119,6 +110,7 @@ async fn passes_by_itself(bed: &Bed, keeper: &Keeper, held: MutexGuard, refusal:
 }
 
 /// READONLY. A demotion may be about to be undone, so the call is repeated within its wait.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_replica_is_read_only_until_it_is_not(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -135,6 +127,7 @@ async fn a_replica_is_read_only_until_it_is_not(layout: Layout) {
 }
 
 /// MASTERDOWN.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_server_without_its_master_is_not_ready(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -152,7 +145,7 @@ async fn a_server_without_its_master_is_not_ready(layout: Layout) {
 }
 
 /// LOADING, while the server slowly reads its data set.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_loading_server_is_waited_for() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -184,6 +177,7 @@ async fn a_loading_server_is_waited_for() {
 }
 
 /// NOREPLICAS, until a replica is back. `try_lock` reports it at once.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn too_few_replicas_are_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -200,6 +194,7 @@ async fn too_few_replicas_are_waited_for(layout: Layout) {
 }
 
 /// MISCONF, until a snapshot succeeds. A folder blocks the snapshot's path.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_server_that_cannot_persist_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -224,6 +219,7 @@ async fn break_persistence(bed: &Bed) {
 }
 
 /// A release that the server refuses has not happened; it is repeated, and the lock is free long before its lease ends.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_release_that_was_refused_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -250,6 +246,7 @@ async fn a_release_that_was_refused_is_repeated(layout: Layout) {
 }
 
 /// NOPERM, for the whole call and inside of a script. It is never repeated.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     let write = if layout == Layout::Plain { "-set" } else { "-hset" };
     let server = RedisServer::builder()
@@ -288,7 +285,7 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
 }
 
 /// Connecting reports NOAUTH and WRONGPASS without showing the password.
-#[tokio::test]
+#[test(wire)]
 async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     let server = RedisServer::builder().password("the-right-one").start();
     let address = server.address();
@@ -313,7 +310,7 @@ async fn wrong_credentials_are_reported_at_once_and_not_shown() {
 }
 
 /// The keeper's user is disabled at run time. The next reconnect reports the refusal.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_user_that_was_disabled_is_reported_at_once() {
     let server = RedisServer::builder()
         .user("gone", &format!("on >{CANARY} ~* &* +@all"))
@@ -334,7 +331,7 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
 }
 
 /// `maxclients` is reached. This may be transient, so calls retry within their wait.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_full_server_is_reported_and_waited_for() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;

@@ -8,19 +8,11 @@ use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 use redis::cmd;
 
 use crate::fixture::bed::{locking, traffic};
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
-
-in_both_layouts!(
-    calls_carry_hashes_and_few_bytes,
-    a_flush_while_held_is_not_noticed,
-    flushes_all_the_time_are_not_noticed,
-    a_flush_right_before_the_call_every_time_is_not_noticed,
-    a_busy_server_is_waited_for,
-    every_prefix_of_requests_leaves_only_keys_that_end,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon};
 
 /// Each operation is one `EVALSHA`. The script source is not sent again.
 /// From mike-marcacci/node-redlock#77.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -43,6 +35,7 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
 }
 
 /// Renewal and release reload flushed scripts. From mike-marcacci/node-redlock#77.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -62,6 +55,7 @@ async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let keepers = [bed.direct().await, bed.direct().await];
@@ -104,6 +98,7 @@ async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
 }
 
 /// Whenever the script was loaded, it is flushed before the call that needs it.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -139,6 +134,7 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
 }
 
 /// Another client runs an endless script. The keeper must not kill it.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_busy_server_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -185,6 +181,7 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
 
 /// The client dies after each of its requests in turn. Each step is one command, so none is left half done.
 /// From redis/redis-py#818.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
     let bed = Bed::new(layout);
     let mut seen = BTreeSet::new();

@@ -34,7 +34,7 @@ fn calls(keeper: &Keeper, wait: Duration) -> Vec<(&'static str, Call)> {
 }
 
 /// From leandromoreira/redlock-rb#108.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_wait_without_time_for_an_answer_is_no_outage() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -55,7 +55,7 @@ async fn a_wait_without_time_for_an_answer_is_no_outage() {
     bed.server().thaw();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn an_outage_is_reported_with_the_address_and_the_name() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, address) = (bed.behind_proxy().await, bed.proxy().address().to_string());

@@ -11,14 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::signals::MOMENT;
 use crate::fixture::bed::locking;
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
-
-in_both_layouts!(
-    a_silent_signal_connection_is_found_out,
-    a_signal_connection_closed_by_its_output_limit_is_replaced,
-    a_reset_signal_connection_is_replaced,
-    subscribers_killed_again_and_again_lose_no_wake_up,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, soon};
 
 /// A holder and a subscribed waiter, whose signal connection the test then breaks.
 struct Listening {
@@ -91,6 +84,7 @@ impl Listening {
 }
 
 /// The connection delivers neither messages nor errors. Only the heartbeat detects that. From redis-rs/redis-rs#404.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_silent_signal_connection_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "silent").await;
@@ -104,7 +98,7 @@ async fn a_silent_signal_connection_is_found_out(layout: Layout) {
 }
 
 /// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "dark").await;
@@ -117,6 +111,7 @@ async fn a_release_during_a_black_hole_is_found_within_two_probes() {
 }
 
 /// The server closes a subscriber whose output is larger than its limit. From redis-rs/redis-rs#404.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "output").await;
@@ -132,6 +127,7 @@ async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layo
 }
 
 /// From redis-rs/redis-rs#404.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_reset_signal_connection_is_replaced(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "reset").await;
@@ -141,6 +137,7 @@ async fn a_reset_signal_connection_is_replaced(layout: Layout) {
 }
 
 /// Subscriptions that are cut all the time cost speed at most.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     let bed = Bed::new(layout);
     let keepers = [bed.direct().await, bed.direct().await];

@@ -8,22 +8,13 @@ use redis::cmd;
 use tokio::time::timeout;
 
 use crate::fixture::bed::{locking, taking_a_turn, traffic};
-use crate::fixture::{Bed, SOON, ends_on_time, in_both_layouts, soon};
-
-in_both_layouts!(
-    a_release_before_the_subscription_is_seen_at_once,
-    releases_before_many_subscriptions_are_all_seen,
-    a_failed_subscription_does_not_poison_the_name,
-    many_contended_names_share_one_connection,
-    a_waiter_that_gave_up_leaves_nothing,
-    polling_makes_no_signal_traffic,
-    an_idle_keeper_forgets_its_names,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, ends_on_time, soon};
 
 pub(super) const MOMENT: Duration = Duration::from_millis(900);
 
 /// The release overtakes the subscription. The waiter must retry once subscribed, or it would wait for a
 /// signal that it has missed. From redisson/redisson#1763.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_release_before_the_subscription_is_seen_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -41,6 +32,7 @@ async fn a_release_before_the_subscription_is_seen_at_once(layout: Layout) {
 }
 
 /// Every one of many names is released in the gap. From redisson/redisson#1763.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
     const NAMES: usize = 200;
     let bed = Bed::new(layout);
@@ -79,6 +71,7 @@ async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
 }
 
 /// A failed subscription affects only the call that made it. From redisson/redisson#4064.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
@@ -103,7 +96,7 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
 }
 
 /// A user without channel permissions waits by timer, and subscribes once it is allowed to.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_refused_subscription_only_costs_speed() {
     let server = RedisServer::builder()
         .user("deaf", "on nopass ~* resetchannels +@all")
@@ -149,6 +142,7 @@ async fn a_refused_subscription_only_costs_speed() {
 
 /// Channels are multiplexed on one connection, and one wait that ends does not disturb the others.
 /// From redisson/redisson#3577.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn many_contended_names_share_one_connection(layout: Layout) {
     const NAMES: usize = 300;
     // The lock's channel, and in Redisson's layout the process channel for hand-offs.
@@ -212,6 +206,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
 
 /// No stale signal wakes a later waiter. Requests are not counted in the plain layout, where waiters also poll.
 /// From ionelmc/python-redis-lock#14.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -246,6 +241,7 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
 }
 
 /// A polling waiter does not subscribe. From redisson/redisson#3349.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn polling_makes_no_signal_traffic(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -280,6 +276,7 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
 }
 
 /// The last user of a name removes its entry in the keeper and its subscription.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn an_idle_keeper_forgets_its_names(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.direct().await);

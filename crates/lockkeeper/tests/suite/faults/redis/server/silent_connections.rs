@@ -5,15 +5,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, Rule, free_address, wait_until};
 
-use crate::fixture::in_both_layouts;
+use crate::fixture::LAYOUTS;
 use crate::fixture::{Bed, SOON, ms, soon};
-
-in_both_layouts!(
-    holds_outlive_silent_connections,
-    the_next_hold_after_an_outage_survives,
-    calls_find_their_way_around_a_silent_connection,
-    a_silent_connection_is_replaced_though_nobody_waits_long,
-);
 
 /// Black-holes all open connections.
 fn silence(bed: &Bed) -> Rule {
@@ -52,6 +45,7 @@ impl Held {
 }
 
 /// For every lease length, renewal moves to a new connection in time, repeatedly.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn holds_outlive_silent_connections(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.direct().await;
@@ -81,6 +75,7 @@ async fn holds_outlive_silent_connections(layout: Layout) {
 }
 
 /// No lock was held during the outage, so the keeper has not noticed that its renewal connection is dead.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn the_next_hold_after_an_outage_survives(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -125,14 +120,14 @@ async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Durati
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
     let bed = Bed::new(Layout::Redisson);
     let outage = || drop(bed.proxy().on(Matcher::any()).black_hole());
     the_next_hold_survives(&bed, outage, ms(3_000), ms(1_500)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(wire, multi_thread)]
 async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
     let bed = Bed::new(Layout::Redisson);
     let outage = || {
@@ -152,6 +147,7 @@ async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output =
     outcome
 }
 
+#[test(multi_thread, wire = LAYOUTS)]
 async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -181,6 +177,7 @@ async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
 
 /// Very short waits end before they can detect a dead connection. The keeper must replace it anyway, but must keep one
 /// that is only slow.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_silent_connection_is_replaced_though_nobody_waits_long(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;

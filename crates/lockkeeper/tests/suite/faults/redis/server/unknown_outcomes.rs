@@ -7,26 +7,10 @@ use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use crate::fixture::bed::{CLOCK_KEY, Traffic, locking, traffic};
 use crate::fixture::scripts::{acquires, releases, renewals};
-use crate::fixture::{Bed, SOON, assert_unreachable, in_both_layouts, soon};
-
-in_both_layouts!(
-    a_cancelled_acquire_is_released_and_not_renewed,
-    a_slow_reply_leaves_one_hold,
-    an_acquire_answered_too_late_is_released,
-    a_frozen_server_grants_nothing_afterwards,
-    a_frozen_server_grants_nothing_to_the_dead,
-    a_lost_reply_costs_no_token,
-    an_acquire_that_runs_late_is_refused,
-    an_acquire_that_arrives_after_its_own_release_is_undone,
-    a_lost_reply_of_a_release_is_no_theft,
-    a_lost_release_is_repeated,
-    a_repeated_request_has_one_effect,
-    a_cut_request_has_one_effect,
-    a_reply_slower_than_the_drivers_default_is_awaited,
-    a_renewal_without_answer_is_repeated_and_never_takes_again,
-);
+use crate::fixture::{Bed, LAYOUTS, SOON, assert_unreachable, soon};
 
 /// The grant arrives after its caller was cancelled. From redisson/redisson#2714.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -57,6 +41,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
 }
 
 /// The retry finds the hold that the first request created. From redisson/redisson#7367.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(250);
@@ -81,6 +66,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
 }
 
 /// The grant arrives after the call has already failed at its response limit. From leandromoreira/redlock-rb#76.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(100);
@@ -99,6 +85,7 @@ async fn an_acquire_answered_too_late_is_released(layout: Layout) {
 }
 
 /// A thawed server runs its backlog after the callers have given up.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
@@ -119,6 +106,7 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
 }
 
 /// The client is dead and no clean-up runs, so the script itself must reject the stale request.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
@@ -139,6 +127,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
 }
 
 /// The reply is lost with its connection. The retry uses the same owner id and gets the same grant.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_lost_reply_costs_no_token(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
@@ -161,6 +150,7 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
 }
 
 /// The first request is stuck on an old connection until after its use-by time.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(150);
@@ -184,6 +174,7 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
 
 /// The first request arrives before its use-by time, but after its retry was granted and released. The revocation
 /// of the owner id must still be running then.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
     let bed = Bed::recorded(layout);
     // Chain two proxies: the near one resets the connection, the far one delays the request.
@@ -211,6 +202,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
 
 /// The first release freed the lock, so the retry finds nothing. The result is that the hold ended, not that it
 /// was lost.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -234,6 +226,7 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
 }
 
 /// The first release never arrived, so the retry frees the lock and reports that.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_lost_release_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
@@ -247,6 +240,7 @@ async fn a_lost_release_is_repeated(layout: Layout) {
 }
 
 /// The network duplicates requests.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -272,6 +266,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
 }
 
 /// The connection breaks right after each request, but the server still receives it.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_cut_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
@@ -292,6 +287,7 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
 }
 
 /// The driver's default timeout of 500 ms does not apply. A uniformly slow connection is not replaced.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -304,6 +300,7 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
 }
 
 /// A lost renewal is retried within the lease. It never re-acquires a lock that is gone.
+#[test(multi_thread, wire = LAYOUTS)]
 async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(150);

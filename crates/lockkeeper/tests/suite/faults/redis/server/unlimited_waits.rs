@@ -28,7 +28,7 @@ async fn fails_in_time(mutex: &lockkeeper::Mutex) {
 }
 
 /// The queue waits for an earlier release that gets no reply, but not for the whole lease.
-#[tokio::test]
+#[test(wire)]
 async fn behind_a_release_that_is_never_answered() {
     let (_server, proxy, keeper) = impatient_keeper().await;
     let mutex = keeper.mutex("seat").lease(Lease::fixed(Duration::from_secs(60)));
@@ -38,7 +38,7 @@ async fn behind_a_release_that_is_never_answered() {
     fails_in_time(&mutex).await;
 }
 
-#[tokio::test]
+#[test(wire)]
 async fn at_a_lock_that_nobody_asked_for_before() {
     let (_server, proxy, keeper) = impatient_keeper().await;
     let _hole = proxy.on(Matcher::any()).black_hole();
@@ -46,7 +46,7 @@ async fn at_a_lock_that_nobody_asked_for_before() {
 }
 
 /// An outage that an earlier caller saw must not fail a later caller.
-#[tokio::test]
+#[test(wire)]
 async fn long_after_an_outage() {
     let (_server, proxy, keeper) = impatient_keeper().await;
     let mutex = keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(3)));
@@ -73,7 +73,7 @@ async fn long_after_an_outage() {
 }
 
 /// While the queue waits for its subscription, `try_lock` must not return a stale "busy".
-#[tokio::test]
+#[test(wire)]
 async fn a_try_asks_while_a_subscription_hangs() {
     let (server, proxy, keeper) = impatient_keeper().await;
     let other = Keeper::connect(&server.url()).await.unwrap();

@@ -46,9 +46,8 @@ pub(super) fn assert_denied(error: &Error, advice: &str) {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_user_needs_only_its_prefixes() {
-    needs!(Store::Etcd);
     let server = with_user(&["/locks/", "a/", "lockkeeper_"]).await;
     let url = |login, path| format!("etcd://{login}{}{path}", server.address(0));
     let [early] = keepers(&url("shop:hunter2@", "")).await;
@@ -75,9 +74,8 @@ async fn a_user_needs_only_its_prefixes() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_user_who_may_only_read_inspects_without_a_lease() {
-    needs!(Store::Etcd);
     let server = with_user(&[]).await;
     etcdctl(&server, "role grant-permission locks --prefix read /locks/");
     etcdctl(&server, "user grant-role root root");
@@ -95,9 +93,8 @@ async fn a_user_who_may_only_read_inspects_without_a_lease() {
     assert_eq!(metric(&server, &["grpc_server_started_total", "LeaseGrant"]).await, 1);
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn an_invalid_token_is_replaced_with_current_credentials() {
-    needs!(Store::Etcd);
     let server = with_user(&["/locks/"]).await;
     etcdctl(&server, "auth enable");
     let password = Arc::new(Mutex::new("hunter2"));
@@ -135,9 +132,8 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
     drop((for_a.await.unwrap().unwrap(), for_b.await.unwrap().unwrap()));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn tls_checks_both_certificates() {
-    needs!(Store::Etcd);
     let (authority, stranger) = (Authority::new(), Authority::new());
     let (identity, client) = (authority.issue(&["etcd.test"]), authority.issue(&["shop"]));
     let server = Ensemble::builder(Store::Etcd)
@@ -185,9 +181,8 @@ async fn tls_checks_both_certificates() {
     assert!(error.to_string().contains("use etcds://"), "{error}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_wrong_port_is_explained() {
-    needs!(Store::Etcd);
     let (redis, plain, authority) = (
         RedisServer::start(),
         Ensemble::shared(Store::Etcd).await,

@@ -7,9 +7,8 @@ use super::*;
 const HOUR: Duration = Duration::from_secs(3_600);
 const SKEW_ALLOWANCE: Duration = Duration::from_secs(2);
 
-#[tokio::test]
+#[test(stores)]
 async fn an_election_does_not_start_a_cooldown_again() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let ([runner], before) = (keepers(&server.url()).await, Instant::now());
     runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();
@@ -25,9 +24,8 @@ async fn an_election_does_not_start_a_cooldown_again() {
     assert!(left >= HOUR - before.elapsed(), "{left:?}");
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_clock_ends_a_cooldown_only_after_an_election() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [runner] = keepers(&server.url()).await;
     runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();

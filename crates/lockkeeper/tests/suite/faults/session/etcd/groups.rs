@@ -55,9 +55,8 @@ async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
     metric(server, &["grpc_server_handled_total", "\"Txn\"", code]).await
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
-    needs!(Store::Etcd);
     let site = Site::on(Store::Etcd).await;
     let (keeper, other) = (site.direct(PATIENT).await, site.keeper().await);
     wait_until("a group around the busy name", PATIENCE, async || {
@@ -78,9 +77,8 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
     site.is_without("row").await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
-    needs!(Store::Etcd);
     let keeper = Site::on(Store::Etcd).await.direct(PATIENT).await;
     wait_until("a group of multi mutexes", PATIENCE, async || {
         // Of each four callers, the first two have the same second name.
@@ -106,9 +104,8 @@ async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
 }
 
 /// Older servers check no permissions inside a nested transaction.
-#[tokio::test]
+#[test(stores)]
 async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
-    needs!(Store::Etcd);
     let server = with_user(&["row", "lockkeeper_"]).await;
     etcdctl(&server, "auth enable");
     let [keeper] = keepers(&format!("etcd://shop:hunter2@{}?{PATIENT}", server.address(0))).await;
@@ -123,9 +120,8 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     .await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn groups_shrink_to_the_limit_of_the_server() {
-    needs!(Store::Etcd);
     let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
     let [keeper] = keepers(&format!("{}?{PATIENT}", server.url())).await;
     wait_until("a refused group, and then smaller ones", PATIENCE, async || {
@@ -141,9 +137,8 @@ async fn groups_shrink_to_the_limit_of_the_server() {
     .await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
-    needs!(Store::Etcd);
     let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
     let server = builder.start().await;
     let [keeper] = keepers(&format!("{}?{PATIENT}", server.url())).await;
@@ -167,9 +162,8 @@ fn revisions(site: &Site) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
-    needs!(Store::Etcd);
     let site = Site::on(Store::Etcd).await;
     let keeper = site.relayed(PATIENT).await;
     let lose_replies_at = async |entries: usize| {
@@ -192,9 +186,8 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
     let [keeper] = keepers(&format!("{}?{PATIENT}", server.url_of(&[relay.address()]))).await;

@@ -14,9 +14,8 @@ pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> 
     names
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn try_lock_and_a_multi_mutex_are_one_transaction() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [holder, other] = keepers(&server.url()).await;
     let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
@@ -41,9 +40,8 @@ async fn try_lock_and_a_multi_mutex_are_one_transaction() {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn odd_names_are_independent_and_listed() {
-    needs!(Store::Etcd);
     let (server, root, [keeper]) = shared().await;
     let names = [
         "a/b",
@@ -73,9 +71,8 @@ async fn odd_names_are_independent_and_listed() {
     );
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_scan_continues_after_its_first_page() {
-    needs!(Store::Etcd);
     let (_, _, [keeper]) = shared().await;
     let mut guards = Vec::new();
     for group in 0..11 {
@@ -85,9 +82,8 @@ async fn a_scan_continues_after_its_first_page() {
     assert_eq!(scanned(&keeper, "*:0").await.len(), 11);
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn unrelated_data_is_neither_waited_for_nor_removed() {
-    needs!(Store::Etcd);
     let (server, root, [keeper]) = shared().await;
     etcdctl(server, &format!("put {root}/config/1 precious"));
     let mutex = keeper.mutex("config").wait(PATIENCE);
@@ -106,9 +102,8 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
 }
 
 /// A term is fixed when its candidate enters the queue, so it would be below the token of the mutex ahead.
-#[tokio::test]
+#[test(stores)]
 async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
-    needs!(Store::Etcd);
     let (server, root, [keeper]) = shared().await;
     let granted = etcdctl(server, "lease grant 120");
     let lease = granted.split(' ').nth(1).unwrap();
@@ -123,9 +118,8 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
-    needs!(Store::Etcd);
     let (server, root, [outer]) = shared().await;
     let [inner] = keepers(&format!("{}{root}/team", server.url())).await;
     for name in ["x", "read"] {
@@ -142,9 +136,8 @@ async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
     }
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_full_server_says_what_to_do_and_still_releases() {
-    needs!(Store::Etcd);
     let server = Ensemble::builder(Store::Etcd)
         .option("quota-backend-bytes", 100_000)
         .start()
@@ -177,9 +170,8 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
     drop(keeper.mutex("more").wait(PATIENCE).lock().await.unwrap());
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn an_operator_inspects_and_unlocks_on_a_full_server() {
-    needs!(Store::Etcd);
     let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
     let server = builder.start().await;
     let [holder] = keepers(&server.url()).await;

@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use super::*;
 
-#[tokio::test]
+#[test(stores)]
 async fn a_short_session_moves_past_silent_and_dead_members() {
-    needs!(Store::Etcd);
     let (server, root, [other]) = shared().await;
     let (first, silent) = (server.relay(0), server.relay(0));
     silent.hold();
@@ -30,9 +29,8 @@ async fn a_short_session_moves_past_silent_and_dead_members() {
     held.unlock().await.unwrap();
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
     let [keeper] = keepers(&(server.url_of(&[relay.address(), server.address(0)]) + "?session-timeout=1h")).await;
@@ -64,9 +62,8 @@ async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
     wait_until("new leases", PATIENCE, are_replaced).await;
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn after_an_election_all_entries_move_to_a_new_lease() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [keeper, other] = keepers(&(server.url() + "?session-timeout=24s")).await;
     let leadership = keeper.election("leader").candidate("me").campaign().await.unwrap();
@@ -93,9 +90,8 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
 }
 
 /// The first election counts the replies. In the second, each keeper loses another one of them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relayed = async || {
         let relay = server.lossy_relay(0).await;
@@ -126,9 +122,8 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
 }
 
 /// A lease that ends during the move takes its keys along, so the session must end too, and with it the new lease.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(stores, multi_thread)]
 async fn a_session_that_ends_during_the_move_leaves_no_lease() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
     let [keeper] = keepers(&(server.url_of(&[relay.address()]) + "?session-timeout=30s")).await;
@@ -144,9 +139,8 @@ async fn a_session_that_ends_during_the_move_leaves_no_lease() {
     drop(keeper);
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn the_grpc_proxy_is_refused_and_skipped() {
-    needs!(Store::Etcd);
     let (server, root, []) = shared().await;
     let (proxy, _process) = server.grpc_proxy(0).await;
     let url = |members: &[_]| format!("{}{root}?connect-limit=20s", server.url_of(members));

@@ -11,9 +11,8 @@ fn revoke(server: &Ensemble, key: &str) {
     etcdctl(server, &format!("lease revoke {lease}"));
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_holder_learns_of_its_revoked_lease_and_gets_a_new_one() {
-    needs!(Store::Etcd);
     let (server, root, [other]) = shared().await;
     let [holder] = keepers(&format!("{}{root}?session-timeout=9s", server.url())).await;
     let guard = holder.mutex("a").lock().await.unwrap();
@@ -24,9 +23,8 @@ async fn a_holder_learns_of_its_revoked_lease_and_gets_a_new_one() {
     drop(holder.mutex("b").try_lock().await.unwrap());
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_waiter_whose_lease_is_revoked_goes_to_the_end_of_the_queue() {
-    needs!(Store::Etcd);
     let (server, root, [holder, first, second]) = shared().await;
     let queue = || stored_keys(server, &format!("{root}/a/"));
     let guard = holder.mutex("a").lock().await.unwrap();
@@ -39,9 +37,8 @@ async fn a_waiter_whose_lease_is_revoked_goes_to_the_end_of_the_queue() {
     assert!(first.await.unwrap().unwrap().token() > token);
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn a_waiter_that_is_removed_together_with_the_holder_needs_a_new_entry() {
-    needs!(Store::Etcd);
     let (server, root, [holder, other]) = shared().await;
     let _guard = holder.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&other, "a").await;
@@ -50,9 +47,8 @@ async fn a_waiter_that_is_removed_together_with_the_holder_needs_a_new_entry() {
     assert_eq!(other.inspect("a").await.unwrap().holders[0].owner, guard.owner());
 }
 
-#[tokio::test]
+#[test(stores)]
 async fn waiters_survive_a_compaction_and_leave_no_watch() {
-    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
     let [holder] = keepers(&server.url()).await;

@@ -9,17 +9,6 @@ use lockkeeper_testkit::{Authority, Identity, Need, PostgresServer, assert_inval
 
 use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
 
-super::on_postgres!(
-    each_sslmode_checks_what_libpq_checks,
-    a_certificate_from_the_manuals_commands_is_accepted,
-    a_certificate_that_is_its_own_authority_still_expires,
-    a_server_without_tls_is_refused_only_on_request,
-    a_changed_password_is_fetched_for_the_next_connection,
-    the_unix_socket_leads_to_the_same_locks,
-    a_missing_database_or_role_is_named,
-    a_server_without_free_connections_says_so,
-);
-
 #[track_caller]
 fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
     assert!(
@@ -29,6 +18,7 @@ fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
 }
 
 /// The server accepts only TLS, and its certificate has the name `localhost` but no address.
+#[test(stores, multi_thread)]
 async fn each_sslmode_checks_what_libpq_checks() {
     let (authority, stranger) = (Authority::new(), Authority::new());
     let rules = "hostssl all certified 127.0.0.1/32 trust clientcert=verify-ca\n\
@@ -75,6 +65,7 @@ async fn each_sslmode_checks_what_libpq_checks() {
 }
 
 /// Before version 3.2, OpenSSL signs certificates of X.509 version 1 by default.
+#[test(stores, multi_thread)]
 async fn a_certificate_from_the_manuals_commands_is_accepted() {
     needs!(Need::OpenSsl);
     for (key, version) in [("rsa:2048", "TLSv1.2"), ("rsa:2048", "TLSv1.3"), ("ed25519", "TLSv1.3")] {
@@ -112,6 +103,7 @@ fn trusting(identity: &Identity) -> String {
     format!("sslmode=verify-ca&sslrootcert={}", identity.certificate().display())
 }
 
+#[test(stores, multi_thread)]
 async fn a_certificate_that_is_its_own_authority_still_expires() {
     let authority = Authority::new();
     let identity = authority.issue_expired(&["localhost"]);
@@ -122,12 +114,14 @@ async fn a_certificate_that_is_its_own_authority_still_expires() {
     );
 }
 
+#[test(stores, multi_thread)]
 async fn a_server_without_tls_is_refused_only_on_request() {
     let url = site().await.url();
     quiet(&with_parameters(&url, "sslmode=prefer")).await;
     assert_tls_fault(try_connect(&with_parameters(&url, "sslmode=require")).await, "not TLS");
 }
 
+#[test(stores, multi_thread)]
 async fn a_changed_password_is_fetched_for_the_next_connection() {
     let builder = PostgresServer::builder().access_rules("host all all 127.0.0.1/32 scram-sha-256");
     let server = builder.start().await;
@@ -156,6 +150,7 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
     guard.unlock().await.unwrap();
 }
 
+#[test(stores, multi_thread)]
 async fn the_unix_socket_leads_to_the_same_locks() {
     let site = site().await;
     let _guard = lock(&quiet(&site.url()).await, "a").await;
@@ -169,6 +164,7 @@ async fn the_unix_socket_leads_to_the_same_locks() {
     }
 }
 
+#[test(stores, multi_thread)]
 async fn a_missing_database_or_role_is_named() {
     let url = site().await.url();
     let without = async |parameter| try_connect(&with_parameters(&url, parameter)).await;
@@ -184,6 +180,7 @@ async fn a_missing_database_or_role_is_named() {
     );
 }
 
+#[test(stores, multi_thread)]
 async fn a_server_without_free_connections_says_so() {
     let site = site().await;
     let role = &site.root;

@@ -13,20 +13,11 @@ use tokio::task::yield_now;
 use super::{PATIENCE, beating, enqueue, is_busy, lock, mutex, quiet, site};
 use crate::fixture::{soon, spawn};
 
-super::on_postgres!(
-    a_condition_is_checked_only_after_the_change_before_it,
-    a_link_that_falls_silent_within_a_request_costs_one_session_timeout,
-    a_cancelled_acquire_that_arrives_late_is_refused,
-    a_cancelled_acquire_that_still_runs_is_awaited_and_undone,
-    tokens_that_lead_the_clock_come_in_small_blocks,
-    contention_logs_nothing_whatever_the_default_isolation,
-    a_contended_lock_lets_an_index_be_built_concurrently,
-);
-
 /// Part of each request that adds the entry of a mutex.
 const ADDITION: &str = r#""role":"mutex""#;
 
 /// Without the lock on the name's slot, both would find the count 5.
+#[test(stores, multi_thread)]
 async fn a_condition_is_checked_only_after_the_change_before_it() {
     let site = site().await;
     let latches = join_all([(); 2].map(async |()| quiet(&site.url()).await.latch("l"))).await;
@@ -70,6 +61,7 @@ async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_sile
 }
 
 /// A function would commit only at the `Sync`, and keep the name's slot locked. From liquibase/liquibase#872.
+#[test(stores, multi_thread)]
 async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
     let (site, listener) = (site().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (url, is_silent) = (site.url_of(&[listener.local_addr().unwrap()]), AtomicBool::new(false));
@@ -88,6 +80,7 @@ async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
 }
 
 /// From transact-rs/sqlx#4198.
+#[test(stores, multi_thread)]
 async fn a_cancelled_acquire_that_arrives_late_is_refused() {
     let site = site().await;
     let keeper = quiet(&site.relayed_url()).await;
@@ -110,6 +103,7 @@ async fn a_cancelled_acquire_that_arrives_late_is_refused() {
 }
 
 /// A keeper that looked for the entry now would not find it, and never remove it.
+#[test(stores, multi_thread)]
 async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
     let site = site().await;
     let keeper = quiet(&site.relayed_url()).await;
@@ -129,6 +123,7 @@ async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
 }
 
 /// A standby that has missed these tokens starts at its clock, so their lead must grow slowly.
+#[test(stores, multi_thread)]
 async fn tokens_that_lead_the_clock_come_in_small_blocks() {
     let site = site().await;
     let keepers = [quiet(&site.url()).await, quiet(&site.url()).await];
@@ -148,6 +143,7 @@ async fn tokens_that_lead_the_clock_come_in_small_blocks() {
 }
 
 /// From cirello-io/pglock#29 and lukas-krecan/ShedLock#75.
+#[test(stores, multi_thread)]
 async fn contention_logs_nothing_whatever_the_default_isolation() {
     let server = PostgresServer::start().await;
     for isolation in ["read committed", "serializable"] {
@@ -178,6 +174,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
 }
 
 /// The build waits for every older snapshot, so a waiter must not have one. From flyway/flyway#1654.
+#[test(stores, multi_thread)]
 async fn a_contended_lock_lets_an_index_be_built_concurrently() {
     let server = PostgresServer::start().await;
     let (holder, other) = (quiet(&server.url()).await, quiet(&server.url()).await);

@@ -9,16 +9,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::spawn;
 
-super::on_postgres!(
-    each_answered_write_but_a_release_survives_a_crash,
-    a_confirmed_heartbeat_survives_a_crash,
-    a_writers_token_survives_a_crash,
-    a_keeper_removes_its_entries_that_a_crash_has_restored,
-    a_multi_mutex_does_not_take_back_its_restored_entry,
-    holds_survive_an_outage_only_within_their_session_timeout,
-    tokens_rise_and_holds_stay_when_the_clock_steps_back,
-);
-
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
 async fn forgetful() -> (PostgresServer, Relay, String) {
     let builder = PostgresServer::builder().setting("synchronous_commit", "off");
@@ -30,6 +20,7 @@ async fn forgetful() -> (PostgresServer, Relay, String) {
 }
 
 /// A later flush would cover an earlier write, so each has a crash of its own.
+#[test(stores, multi_thread)]
 async fn each_answered_write_but_a_release_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
     let (keeper, other) = (quiet(&url).await, quiet(&url).await);
@@ -59,6 +50,7 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
     assert_eq!(server.sql(cooldowns).await, ["job"]);
 }
 
+#[test(stores, multi_thread)]
 async fn a_confirmed_heartbeat_survives_a_crash() {
     let (server, relay, url) = forgetful().await;
     let guard = lock(&beating(&url, 12).await, "a").await;
@@ -71,6 +63,7 @@ async fn a_confirmed_heartbeat_survives_a_crash() {
 }
 
 /// The token is the number of the reader's release, which that did not flush.
+#[test(stores, multi_thread)]
 async fn a_writers_token_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
     let (keeper, other) = (quiet(&url).await, quiet(&url).await);
@@ -88,6 +81,7 @@ async fn a_writers_token_survives_a_crash() {
 }
 
 /// The session lives on, so nothing else would remove them.
+#[test(stores, multi_thread)]
 async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     let (server, relay, url) = forgetful().await;
     let keeper = quiet(&url).await;
@@ -110,6 +104,7 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
 
 /// The next waiter has taken the lock on the unflushed removal. Triggers stand in for a crash at that moment, and for a
 /// failure to remove the entry again.
+#[test(stores, multi_thread)]
 async fn a_multi_mutex_does_not_take_back_its_restored_entry() {
     let site = site().await;
     let [keeper, other, next] = [
@@ -156,6 +151,7 @@ async fn a_multi_mutex_does_not_take_back_its_restored_entry() {
 }
 
 /// From cirello-io/pglock#18.
+#[test(stores, multi_thread)]
 async fn holds_survive_an_outage_only_within_their_session_timeout() {
     let (server, relay, url) = forgetful().await;
     let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
@@ -181,6 +177,7 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
     drop(lock(&other, "released").await);
 }
 
+#[test(stores, multi_thread)]
 async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     needs!(Need::CCompiler);
     let server = PostgresServer::builder().own_clock().start().await;

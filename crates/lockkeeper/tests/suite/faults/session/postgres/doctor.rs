@@ -2,16 +2,9 @@
 
 use lockkeeper::postgres::schema;
 use lockkeeper::{Diagnosis, Keeper, Verdict};
-use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Replication, free_address, needs, with_parameters};
+use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, with_parameters};
 
 use super::site;
-
-super::on_postgres!(
-    it_says_whether_a_failover_can_give_two_holders,
-    it_reports_a_pooler_and_finds_that_all_objects_work_through_it,
-    it_reports_unsafe_settings_and_an_old_snapshot,
-    it_reports_missing_rights,
-);
 
 async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
     let url = with_parameters(url, "connect-limit=20s");
@@ -32,6 +25,7 @@ fn assert_found(diagnoses: &[Diagnosis], id: &str, text: &str) {
     );
 }
 
+#[test(stores, multi_thread)]
 async fn it_says_whether_a_failover_can_give_two_holders() {
     let primary = PostgresServer::start().await;
     let promise = |diagnoses: &[Diagnosis]| diagnoses[0].guarantee.unwrap().id;
@@ -67,8 +61,8 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
 }
 
 /// From rails/rails#31190.
+#[test(stores, multi_thread)]
 async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
-    needs!(Need::PgBouncer);
     let diagnoses = diagnose(&PgBouncer::shared().await.fresh_url(), Some("order")).await;
     assert_found(&diagnoses, "pooler", "notifications do not arrive");
     assert_eq!(
@@ -83,6 +77,7 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
     assert_eq!(found(&diagnose(&site().await.url(), None).await, "pooler"), None);
 }
 
+#[test(stores, multi_thread)]
 async fn it_reports_unsafe_settings_and_an_old_snapshot() {
     let server = PostgresServer::builder().setting("autovacuum", "off").start().await;
     let client = server.client().await;
@@ -107,6 +102,7 @@ async fn it_reports_unsafe_settings_and_an_old_snapshot() {
     assert_eq!(diagnoses[0].worst(), None, "{diagnoses:#?}");
 }
 
+#[test(stores, multi_thread)]
 async fn it_reports_missing_rights() {
     let site = site().await;
     let role = &site.root;

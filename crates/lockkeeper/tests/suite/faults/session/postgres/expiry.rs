@@ -8,17 +8,6 @@ use tokio::time::timeout;
 use super::{HOUR, PATIENCE, beating, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::{Site, soon};
 
-super::on_postgres!(
-    a_late_heartbeat_revives_no_session,
-    a_lock_stays_while_its_timely_heartbeat_is_committing,
-    one_attempt_gets_a_dead_holders_lock,
-    a_waiter_gets_a_dead_holders_lock,
-    a_heartbeat_removes_a_dead_session_that_blocks_no_caller,
-    a_hold_survives_failed_heartbeats_and_terminated_backends,
-    clients_in_different_time_zones_agree,
-    holds_are_lost_with_their_rows_and_locking_goes_on,
-);
-
 /// Lets the time run out for the holder of "a".
 const RUN_OUT: &str = "UPDATE lockkeeper.session SET expires_at = now()
     WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
@@ -29,6 +18,7 @@ async fn die(site: &Site) {
     site.sql(RUN_OUT).await;
 }
 
+#[test(stores, multi_thread)]
 async fn a_late_heartbeat_revives_no_session() {
     let site = site().await;
     let _guard = lock(&quiet(&site.relayed_url()).await, "a").await;
@@ -41,6 +31,7 @@ async fn a_late_heartbeat_revives_no_session() {
 }
 
 /// Until that commit, every read finds the session expired.
+#[test(stores, multi_thread)]
 async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
     let site = site().await;
     let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
@@ -58,6 +49,7 @@ async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
 }
 
 /// The holder has more entries than one request removes.
+#[test(stores, multi_thread)]
 async fn one_attempt_gets_a_dead_holders_lock() {
     let site = site().await;
     let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
@@ -68,6 +60,7 @@ async fn one_attempt_gets_a_dead_holders_lock() {
     site.is_without("b").await;
 }
 
+#[test(stores, multi_thread)]
 async fn a_waiter_gets_a_dead_holders_lock() {
     let site = site().await;
     let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
@@ -78,6 +71,7 @@ async fn a_waiter_gets_a_dead_holders_lock() {
 }
 
 /// The session has no entry, so no read of a name finds it.
+#[test(stores, multi_thread)]
 async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
     let site = site().await;
     let bystander = beating(&site.url(), 6).await;
@@ -88,6 +82,7 @@ async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
 }
 
 /// From cirello-io/pglock#18 and cirello-io/pglock#40.
+#[test(stores, multi_thread)]
 async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
     let site = site().await;
     let guard = lock(&beating(&site.url(), 12).await, "a").await;
@@ -113,6 +108,7 @@ async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
 }
 
 /// From lukas-krecan/ShedLock#91.
+#[test(stores, multi_thread)]
 async fn clients_in_different_time_zones_agree() {
     let site = site().await;
     let in_zone = async |zone| {
@@ -130,6 +126,7 @@ async fn clients_in_different_time_zones_agree() {
 }
 
 /// From lukas-krecan/ShedLock#27.
+#[test(stores, multi_thread)]
 async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
     let truncate = "TRUNCATE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter";
     for is_dropped in [false, true] {

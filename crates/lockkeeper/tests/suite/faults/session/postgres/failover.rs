@@ -7,15 +7,6 @@ use super::fence::{STALE, fenced};
 use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect};
 use crate::fixture::{soon, spawn};
 
-super::on_postgres!(
-    a_keeper_finds_the_primary_and_follows_a_failover,
-    a_cancelled_wait_for_the_standby_is_no_grant,
-    a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder,
-    a_deposed_primary_expires_no_session,
-    retries_leave_few_backends_waiting_for_the_standby,
-    an_asynchronous_failover_gives_a_second_holder_whom_fence_orders,
-);
-
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'lockkeeper%'";
 
 async fn pair(replication: Replication) -> (PostgresServer, PostgresServer) {
@@ -33,6 +24,7 @@ async fn cancel_wait(primary: &PostgresServer) {
     wait_until("a commit", PATIENCE, async || !client.sql(&cancel).await.is_empty()).await;
 }
 
+#[test(stores, multi_thread)]
 async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     assert_refused(try_connect(&standby.url()).await, Refusal::ReadOnly, "name the primary");
@@ -53,6 +45,7 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
 }
 
 /// The entry is visible and first in its queue, and only a warning says that the standby lacks it.
+#[test(stores, multi_thread)]
 async fn a_cancelled_wait_for_the_standby_is_no_grant() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let hostile = "options=-cclient_min_messages%3Derror%20-csynchronous_commit%3Dlocal";
@@ -73,6 +66,7 @@ async fn a_cancelled_wait_for_the_standby_is_no_grant() {
 }
 
 /// The latecomer waits for its flush with the name unlocked, so it delays neither the release nor the grant.
+#[test(stores, multi_thread)]
 async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let url = PostgresServer::url_of(&[primary.address(), standby.address()]);
@@ -100,6 +94,7 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
 }
 
 /// The holder lives on at the new primary, while its time runs out at the old one.
+#[test(stores, multi_thread)]
 async fn a_deposed_primary_expires_no_session() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let relay = primary.relay();
@@ -135,6 +130,7 @@ async fn a_deposed_primary_expires_no_session() {
 }
 
 /// Such a backend outlives its connection, so each retry could use up another of `max_connections`.
+#[test(stores, multi_thread)]
 async fn retries_leave_few_backends_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let (keeper, client) = (quiet(&primary.url()).await, primary.client().await);
@@ -149,6 +145,7 @@ async fn retries_leave_few_backends_waiting_for_the_standby() {
     let (_guard, ()) = tokio::join!(locking, outage);
 }
 
+#[test(stores, multi_thread)]
 async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
     let (primary, standby) = pair(Replication::Asynchronous).await;
     let keeper = quiet(&primary.url()).await;

@@ -9,15 +9,6 @@ use lockkeeper_testkit::SqlClient;
 use super::site;
 use crate::fixture::{Site, soon};
 
-super::on_postgres!(
-    a_lower_token_is_refused_once_a_higher_one_has_committed,
-    a_successor_waits_for_the_open_transaction,
-    fenced_transactions_never_overlap_and_commit_in_token_order,
-    an_idle_transaction_is_ended_and_commits_nothing,
-    the_idle_limit_is_never_loosened_and_ends_with_the_transaction,
-    a_role_needs_only_the_right_to_call_it,
-);
-
 pub(super) const STALE: &str = "LK001";
 
 /// Runs statements in a transaction that is fenced for the name "a". The error is the SQLSTATE.
@@ -46,6 +37,7 @@ async fn client(site: &Site) -> SqlClient {
     client
 }
 
+#[test(stores, multi_thread)]
 async fn a_lower_token_is_refused_once_a_higher_one_has_committed() {
     let client = client(&installed().await).await;
     client.sql("BEGIN; SELECT fence('a', 9); ROLLBACK").await;
@@ -59,6 +51,7 @@ async fn a_lower_token_is_refused_once_a_higher_one_has_committed() {
     }
 }
 
+#[test(stores, multi_thread)]
 async fn a_successor_waits_for_the_open_transaction() {
     let site = installed().await;
     let (first, second) = (client(&site).await, client(&site).await);
@@ -79,6 +72,7 @@ async fn a_successor_waits_for_the_open_transaction() {
 }
 
 /// Each transaction counts the earlier ones, and pauses before it writes. All writers use the same tokens.
+#[test(stores, multi_thread)]
 async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
     let site = installed().await;
     join_all((0..4).map(async |_| {
@@ -96,6 +90,7 @@ async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
     assert_eq!(site.sql(writes).await, ["t|t|t"]);
 }
 
+#[test(stores, multi_thread)]
 async fn an_idle_transaction_is_ended_and_commits_nothing() {
     let site = installed().await;
     let (frozen, successor) = (client(&site).await, client(&site).await);
@@ -111,6 +106,7 @@ async fn an_idle_transaction_is_ended_and_commits_nothing() {
     assert_eq!(successor.sql("SELECT token FROM writes").await, ["2"]);
 }
 
+#[test(stores, multi_thread)]
 async fn the_idle_limit_is_never_loosened_and_ends_with_the_transaction() {
     let (client, limit) = (client(&installed().await).await, "idle_in_transaction_session_timeout");
     for (own, third, expected) in [("0", "", "30s"), ("1min", ", 40000", "40s"), ("20s", "", "20s")] {
@@ -122,6 +118,7 @@ async fn the_idle_limit_is_never_loosened_and_ends_with_the_transaction() {
 }
 
 /// One huge token would block a name, so not every role may call it.
+#[test(stores, multi_thread)]
 async fn a_role_needs_only_the_right_to_call_it() {
     let site = installed().await;
     let (name, client) = (&site.root, client(&site).await);

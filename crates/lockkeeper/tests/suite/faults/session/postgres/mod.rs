@@ -21,21 +21,6 @@ use crate::fixture::{SessionStore, Site};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Declares tests that are skipped without a server. They have a time limit, because a release is retried for long.
-macro_rules! on_postgres {
-    ($($case:ident),* $(,)?) => {
-        mod tests { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() {
-                lockkeeper_testkit::needs!(lockkeeper_testkit::Need::Postgres);
-                let case = tokio::time::timeout($crate::fixture::ALL_ROUNDS, super::$case());
-                case.await.expect("the test ends");
-            }
-        )* }
-    };
-}
-use on_postgres;
-
 async fn site() -> Site {
     Site::on(SessionStore::Postgres).await
 }

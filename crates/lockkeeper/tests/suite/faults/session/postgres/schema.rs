@@ -8,17 +8,7 @@ use lockkeeper_testkit::{wait_until, with_parameters};
 use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_connect};
 use crate::fixture::spawn;
 
-super::on_postgres!(
-    keepers_that_start_at_once_all_succeed,
-    a_role_without_rights_is_told_the_statements_that_it_needs,
-    a_schema_of_an_unknown_version_stays_untouched,
-    names_with_any_bytes_stay_distinct_in_any_encoding,
-    names_of_one_slot_stay_distinct,
-    the_view_shows_who_holds_and_who_waits,
-    no_step_scans_a_whole_table,
-    a_waiter_reads_neither_its_whole_queue_nor_its_whole_session,
-);
-
+#[test(stores, multi_thread)]
 async fn keepers_that_start_at_once_all_succeed() {
     let site = site().await;
     let url = with_parameters(&site.url(), "options=-cdefault_transaction_isolation%3Dserializable");
@@ -41,6 +31,7 @@ async fn keepers_that_start_at_once_all_succeed() {
     assert!(is_busy(&keepers[3], "a").await);
 }
 
+#[test(stores, multi_thread)]
 async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     let site = site().await;
     let role = &site.root;
@@ -60,6 +51,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     assert_eq!(keeper.latch("l").try_set_count(1).await, Ok(true));
 }
 
+#[test(stores, multi_thread)]
 async fn a_schema_of_an_unknown_version_stays_untouched() {
     let site = site().await;
     site.postgres().sql(&schema(&site.root).unwrap()).await;
@@ -73,6 +65,7 @@ async fn a_schema_of_an_unknown_version_stays_untouched() {
     assert_eq!(site.sql(state).await, ["2|0"]);
 }
 
+#[test(stores, multi_thread)]
 async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
     let site = site().await;
     let database = &site.root;
@@ -118,6 +111,7 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
 }
 
 /// From symfony/symfony#58838.
+#[test(stores, multi_thread)]
 async fn names_of_one_slot_stay_distinct() {
     let site = site().await;
     let (keeper, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
@@ -128,6 +122,7 @@ async fn names_of_one_slot_stay_distinct() {
     assert!(is_busy(&other, "a").await);
 }
 
+#[test(stores, multi_thread)]
 async fn the_view_shows_who_holds_and_who_waits() {
     let site = site().await;
     let named = async |name| quiet(&with_parameters(&site.url(), &format!("client-name={name}"))).await;
@@ -161,6 +156,7 @@ async fn the_view_shows_who_holds_and_who_waits() {
 }
 
 /// The tables are usually almost empty when they are analysed, and a plan outlives that state.
+#[test(stores, multi_thread)]
 async fn no_step_scans_a_whole_table() {
     let site = site().await;
     site.postgres().sql(&schema(&site.root).unwrap()).await;
@@ -191,6 +187,7 @@ async fn no_step_scans_a_whole_table() {
     assert_eq!(wait_until("the counts", PATIENCE, reported).await, "0");
 }
 
+#[test(stores, multi_thread)]
 async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
     let site = site().await;
     site.postgres().sql(&schema(&site.root).unwrap()).await;

@@ -10,15 +10,6 @@ use tokio::time::timeout;
 use super::{PATIENCE, beating, enqueue, lock, mutex, next_heartbeat, quiet, site};
 use crate::fixture::{Site, soon, spawn};
 
-super::on_postgres!(
-    polling_finds_a_release_that_sent_no_notification,
-    a_notification_grants_the_lock_without_a_request,
-    only_the_next_waiter_is_notified_and_never_in_a_flushed_commit,
-    a_forged_notification_grants_nothing,
-    a_keeper_listens_only_while_callers_wait,
-    a_thousand_holds_and_a_thousand_waiters_use_four_connections,
-);
-
 /// The number of the site's connections that listen on the channel of a session.
 fn listeners(site: &Site) -> String {
     site.backends(
@@ -27,6 +18,7 @@ fn listeners(site: &Site) -> String {
     )
 }
 
+#[test(stores, multi_thread)]
 async fn polling_finds_a_release_that_sent_no_notification() {
     let site = site().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
@@ -38,6 +30,7 @@ async fn polling_finds_a_release_that_sent_no_notification() {
     soon("the loss", guard.lost()).await;
 }
 
+#[test(stores, multi_thread)]
 async fn a_notification_grants_the_lock_without_a_request() {
     let site = site().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.relayed_url()).await);
@@ -57,6 +50,7 @@ async fn a_notification_grants_the_lock_without_a_request() {
 }
 
 /// A notification locks the whole server until its commit ends. From LFDT-Panurus/panurus#1934.
+#[test(stores, multi_thread)]
 async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let site = site().await;
     // The keepers find this function before the built-in one.
@@ -89,6 +83,7 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
 }
 
 /// Any role may notify, and may see the channel in `pg_stat_activity`. It cannot know the owner id.
+#[test(stores, multi_thread)]
 async fn a_forged_notification_grants_nothing() {
     let site = site().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
@@ -107,6 +102,7 @@ async fn a_forged_notification_grants_nothing() {
 }
 
 /// Each listening connection slows down every notification on the server.
+#[test(stores, multi_thread)]
 async fn a_keeper_listens_only_while_callers_wait() {
     let site = site().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
@@ -118,6 +114,7 @@ async fn a_keeper_listens_only_while_callers_wait() {
 }
 
 /// From pikkujs/pikku#1314.
+#[test(stores, multi_thread)]
 async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     let site = site().await;
     let lock_all = async |keeper: &Keeper, start| {
