@@ -10,7 +10,7 @@ mod watches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{Ensemble, Store, needs, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, wait_until};
 
 use super::{PATIENCE, enqueue};
 
