@@ -26,6 +26,12 @@ impl KeeperBuilder {
         self.assemble(engine, Executor::shared(runtime.clone()), response_limit)
     }
 
+    /// What [`record_process`](Self::record_process) has set.
+    #[cfg(feature = "etcd")]
+    pub(crate) const fn records_process(&self) -> bool {
+        self.settings.records_process
+    }
+
     /// The period that [`heartbeat`](Self::heartbeat) has set.
     pub(crate) const fn heartbeat_period(&self) -> Option<Duration> {
         self.heartbeat

@@ -12,7 +12,11 @@
 mod bursts;
 mod network;
 mod redis;
+#[cfg(feature = "etcd")]
+mod session;
 
 pub use self::network::{Call, CallKind, Fault, Faults, Link, Matcher, Network, Rule};
 pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
+#[cfg(feature = "etcd")]
+pub use self::session::{Flavour, SessionBackup, SessionDefect, SessionModel, SessionOptions};
 pub use crate::base::random::seeded::{Seeded, seed};

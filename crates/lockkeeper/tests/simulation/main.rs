@@ -5,5 +5,6 @@ extern crate lockkeeper_testkit;
 
 mod fixture;
 mod network;
+mod session;
 
 use lockkeeper_testkit::lanes::main;

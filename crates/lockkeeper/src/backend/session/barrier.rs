@@ -43,7 +43,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     let outcomes = outcomes.collect();
 
     let is_vacant = round.arrived == 0 && !round.barrier.broken && !draft.has_participants();
-    let is_ageing = record.time_left() < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
+    let is_ageing = record.time_left(draft.now) < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
     let has_changed = before != (round.barrier.fields(), round.arrived) || is_vacant != record.has("vacant");
     if has_changed || (is_ageing && !is_vacant && !draft.waiters.seats.is_empty()) {
         for field in ["broken", "acting", "vacant"] {
@@ -51,7 +51,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
         }
         record.fields.extend(round.barrier.fields());
         record.set("arrived", round.arrived);
-        record.expire_after(Duration::from_millis(BARRIER_IDLE_TTL));
+        record.expire_after(Duration::from_millis(BARRIER_IDLE_TTL), draft.now);
         if is_vacant {
             vacate(draft, &mut record);
         }
@@ -63,7 +63,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
 /// Ties the record to this keeper's session, because no caller depends on it any more.
 fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
     record.set("vacant", 1);
-    record.expire_after(VACANT_TTL);
+    record.expire_after(VACANT_TTL, draft.now);
     draft.is_ephemeral = true;
 }
 

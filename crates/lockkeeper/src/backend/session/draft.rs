@@ -1,6 +1,7 @@
 //! The next state of a name, which a batch of operations computes without a request.
 
 use std::sync::Weak;
+use std::time::Duration;
 
 use super::record::RecordFields;
 use super::snapshot::{Role, Snapshot};
@@ -14,6 +15,8 @@ pub(super) type DraftOutcome = Result<Option<Outcome>, StepError>;
 
 pub(super) struct RecordDraft<'a> {
     pub(super) snapshot: &'a Snapshot,
+    /// The Unix time.
+    pub(super) now: Duration,
     /// The record in the snapshot.
     pub(super) stored: Option<RecordFields>,
     pub(super) record: Option<RecordFields>,
@@ -54,10 +57,11 @@ impl LocalWaiters {
 }
 
 impl<'a> RecordDraft<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot, waiters: LocalWaiters) -> Result<Self, StepError> {
+    pub(super) fn new(snapshot: &'a Snapshot, waiters: LocalWaiters, now: Duration) -> Result<Self, StepError> {
         let stored = RecordFields::of(snapshot)?;
         Ok(Self {
             snapshot,
+            now,
             record: stored.clone(),
             stored,
             is_ephemeral: false,

@@ -18,8 +18,9 @@ use crate::engine::{Busy, Holder, Inspection, Occupied, ProcessList, StepError, 
 
 impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
-        let mut snapshot = self.access().await?.inspect(name).await?;
-        if record::has_expired(&snapshot) {
+        let access = self.access().await?;
+        let mut snapshot = access.inspect(name).await?;
+        if record::has_expired(&snapshot, access.unix_time()) {
             // A listing thus removes what crashed clients left. That fails on a full server, or without permission.
             if let Ok(session) = self.session().await {
                 drop(record::purge(&*session, snapshot).await);
@@ -39,7 +40,7 @@ impl SessionEngine {
         let (access, role, mut holders) = (self.access().await?, Role::of(target.spec), Vec::new());
         for part in target.parts() {
             let snapshot = access.read(&part.name).await?;
-            if record::has_expired(&snapshot) {
+            if record::has_expired(&snapshot, access.unix_time()) {
                 continue;
             }
             if owner.is_none() || role == Role::Permit {

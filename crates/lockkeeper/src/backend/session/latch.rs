@@ -78,11 +78,11 @@ fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> 
 }
 
 fn end(draft: &mut RecordDraft<'_>, how: i64) {
-    let (version, record) = (draft.version(), record(draft));
+    let (version, now, record) = (draft.version(), draft.now, record(draft));
     record.set("count", 0);
     record.set("end", how);
     record.set("end_after", version);
-    record.expire_after(Duration::ZERO);
+    record.expire_after(Duration::ZERO, now);
     remember_end(draft);
 }
 

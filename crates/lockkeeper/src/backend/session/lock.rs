@@ -40,7 +40,8 @@ impl Contender {
             let change = |member| self.change(member, queued_at != Some(member) && !has_all, will_wait);
             let changes: Vec<_> = members.clone().map(change).collect();
             let snapshots = self.commit(&changes).await?.snapshots;
-            if let Some(expired) = snapshots.iter().find(|snapshot| record::has_expired(snapshot)) {
+            let now = self.session.unix_time();
+            if let Some(expired) = snapshots.iter().find(|snapshot| record::has_expired(snapshot, now)) {
                 self.leave().await?;
                 record::purge(&*self.session, expired.clone()).await?;
                 (queued_at, members) = (None, all.clone());

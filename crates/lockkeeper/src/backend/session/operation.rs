@@ -236,7 +236,7 @@ impl RecordWriter {
         operations: Vec<Operation>,
     ) -> Result<Option<(Vec<DraftOutcome>, Snapshot)>, StepError> {
         snapshot.check_kind(self.kind)?;
-        let mut draft = RecordDraft::new(&snapshot, self.waiters.clone())?;
+        let mut draft = RecordDraft::new(&snapshot, self.waiters.clone(), session.unix_time())?;
         let outcomes = match self.kind {
             ObjectKind::Latch => latch::operate(&mut draft, &operations),
             ObjectKind::Barrier => barrier::operate(&mut draft, &operations)?,
@@ -273,7 +273,7 @@ impl RecordWriter {
         for (operation, outcome) in operations.iter().zip(&outcomes) {
             self.keep(operation, outcome.clone());
         }
-        self.next_check = match record::time_left(&snapshot).filter(|_| self.has_written) {
+        self.next_check = match record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written) {
             // Other processes keep the record. The last of them deletes it, unless it crashes.
             Some(Duration::ZERO) => self.engine.now().plus(session.proof().timeout),
             Some(left) => self.engine.now().plus(left),

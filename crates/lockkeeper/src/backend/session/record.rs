@@ -1,7 +1,8 @@
 //! The record of a semaphore, a latch or a barrier, such as `latch count=3, created=17`.
 //!
 //! The servers report no time and expire no record. A record that should end has the field `expires`, in Unix
-//! milliseconds by its writer's clock. Any client that finds it expired deletes it.
+//! milliseconds by its writer's clock. Any client that finds it expired deletes it. Here `now` is always
+//! a Unix time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -68,8 +69,8 @@ impl RecordFields {
     }
 
     /// Sets the TTL. Zero expires the record whatever the reader's clock says.
-    pub(super) fn expire_after(&mut self, ttl: Duration) {
-        let at = if ttl.is_zero() { ttl } else { unix_time() + ttl };
+    pub(super) fn expire_after(&mut self, ttl: Duration, now: Duration) {
+        let at = if ttl.is_zero() { ttl } else { now + ttl };
         self.set("expires", at.as_millis());
     }
 
@@ -77,8 +78,8 @@ impl RecordFields {
         self.remove("expires");
     }
 
-    pub(super) fn time_left(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.get("expires").ok()?).saturating_sub(unix_time()))
+    pub(super) fn time_left(&self, now: Duration) -> Option<Duration> {
+        Some(Duration::from_millis(self.get("expires").ok()?).saturating_sub(now))
     }
 }
 
@@ -95,19 +96,19 @@ pub(crate) fn unix_time() -> Duration {
 }
 
 /// The remaining TTL of a name's record, if it has one.
-pub(super) fn time_left(snapshot: &Snapshot) -> Option<Duration> {
-    RecordFields::of(snapshot).ok()??.time_left()
+pub(super) fn time_left(snapshot: &Snapshot, now: Duration) -> Option<Duration> {
+    RecordFields::of(snapshot).ok()??.time_left(now)
 }
 
 /// Whether the record is due for deletion. Participants keep it, because they have yet to read how their wait ended.
-pub(super) fn has_expired(snapshot: &Snapshot) -> bool {
-    time_left(snapshot) == Some(Duration::ZERO) && snapshot.with_role(Role::Participant).next().is_none()
+pub(super) fn has_expired(snapshot: &Snapshot, now: Duration) -> bool {
+    time_left(snapshot, now) == Some(Duration::ZERO) && snapshot.with_role(Role::Participant).next().is_none()
 }
 
 /// Deletes the record and its permits if it has expired. Returns the state after that.
 pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
     // An expired semaphore grants nothing, so each round leaves less, whichever client wins it.
-    while has_expired(&snapshot) {
+    while has_expired(&snapshot, session.unix_time()) {
         let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();

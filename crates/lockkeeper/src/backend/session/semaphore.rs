@@ -52,7 +52,7 @@ impl Contender {
             must_declare &= !(is_applied && change.record.is_some());
             let (snapshot, may_be_stale) = (&snapshots[0], change.may_lag);
             change = NameChange::of(&snapshot.name);
-            if record::has_expired(snapshot) {
+            if record::has_expired(snapshot, self.session.unix_time()) {
                 record::purge(&*self.session, snapshot.clone()).await?;
                 continue;
             }
@@ -200,7 +200,8 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
 
 fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
     // The permits of a removed semaphore must be gone before there is a new one.
-    if draft.record.as_ref().and_then(RecordFields::time_left) == Some(Duration::ZERO) && draft.record != draft.stored {
+    let time_left = draft.record.as_ref().and_then(|record| record.time_left(draft.now));
+    if time_left == Some(Duration::ZERO) && draft.record != draft.stored {
         return Ok(None);
     }
     let total = total_of(draft.record.as_ref())?;
@@ -211,7 +212,7 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
         (Action::TrySetPermits { permits, life }, record @ None) => {
             let record = set_total(record, signed(permits));
             if let Some(ttl_ms) = life {
-                record.expire_after(Duration::from_millis(ttl_ms));
+                record.expire_after(Duration::from_millis(ttl_ms), draft.now);
             }
         }
         (Action::SetPermits(total), record) => _ = set_total(record, signed(total)),
@@ -231,7 +232,7 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             set_total(&mut draft.record, acquired);
             return Ok(Some(Outcome::Number(available)));
         }
-        (Action::RemovePermits, Some(record)) => record.expire_after(Duration::ZERO),
+        (Action::RemovePermits, Some(record)) => record.expire_after(Duration::ZERO, draft.now),
         _ => return Ok(Some(Outcome::Number(0))),
     }
     Ok(Some(Outcome::Number(1)))

@@ -67,7 +67,7 @@ impl TokenBlock {
 
     /// The block of a transaction, on a store that numbers them. Its size is part of the stored formats.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-    pub(super) const fn of_transaction(number: u64) -> Self {
+    pub(crate) const fn of_transaction(number: u64) -> Self {
         const SIZE: u32 = 64;
         Self {
             first: number.saturating_mul(SIZE as u64),

@@ -54,6 +54,11 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 
     /// Removes entries of any session. Returns how many of them existed.
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
+
+    /// The wall clock by which this client expires records. The simulation replaces it.
+    fn unix_time(&self) -> Duration {
+        super::record::unix_time()
+    }
 }
 
 /// A lease on etcd, a session on ZooKeeper, or a row on PostgreSQL. Its entries are removed when it ends.

@@ -86,7 +86,7 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
         return Ok(false);
     }
     let mut has_removed = !snapshot.entries.is_empty() && session.remove(&snapshot.entries).await? > 0;
-    if record::has_expired(&snapshot) {
+    if record::has_expired(&snapshot, session.unix_time()) {
         has_removed |= record::purge(session, snapshot).await?.record.is_none();
     }
     Ok(session.delete_empty_parents(name).await? || has_removed)

@@ -73,4 +73,26 @@ pub enum CallKind {
     Subscribe,
     /// A message from the server, which has no reply.
     Signal,
+    /// Opens a session. Only stores with sessions have this kind and the following ones.
+    Open,
+    /// Keeps a session alive.
+    Heartbeat,
+    /// A transaction that writes. Its detail is such as `add mutex, remove applicant, record latch count=2`.
+    Commit,
+    /// A transaction that only reads. Its detail is `durable` if no crash may take the read back.
+    Read,
+    /// Removes entries. Its detail has their roles.
+    Remove,
+    /// Ends the unanswered transactions of a session.
+    Settle,
+    /// Stores the period of a job lock.
+    Cooldown,
+    /// Starts a watch. Its event is a [`Signal`](Self::Signal).
+    Watch,
+    /// Lists the entries of a session.
+    Entries,
+    /// Deletes the empty parents of a name.
+    DeleteParents,
+    /// Ends a session.
+    Close,
 }

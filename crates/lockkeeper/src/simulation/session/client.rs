@@ -1,0 +1,329 @@
+//! The model's driver. It implements the traits of a store, and sends each call over the network.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryFutureExt};
+
+use super::calls::{call_about, call_for, call_of};
+use super::flavour::SessionDefect;
+use super::server::ServerState;
+use super::watch::Watched;
+use super::write::{Rejection, parts_of, writes};
+use super::{ADDRESS, NODE, SessionModel, SessionOptions};
+use crate::backend::session::snapshot::{Entry, Snapshot, TokenBlock};
+use crate::backend::session::store::{
+    Committed, Ensemble, NameAccess, NameChange, Session, SessionFacts, SessionFuture, WatchEvent,
+};
+use crate::base::clock::{Clock, Moment};
+use crate::base::lock;
+use crate::base::name::Name;
+use crate::engine::diagnosis::Diagnosis;
+use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::simulation::{Call, CallKind, Link};
+
+/// One keeper's way to the server. It also makes the calls that need no session.
+#[derive(Clone, Debug)]
+pub(crate) struct ModelClient {
+    pub(super) model: SessionModel,
+    pub(super) link: Link,
+    pub(super) options: SessionOptions,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) round_trips: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+pub(super) struct ModelSession {
+    pub(super) client: ModelClient,
+    pub(super) id: u64,
+    proof: Arc<SessionProof>,
+    /// When the last answered heartbeat was sent.
+    last_heartbeat: Mutex<Moment>,
+    /// The generation of new commits.
+    generation: AtomicU64,
+    /// The keys of the entries whose removal a crash can take back.
+    released: Mutex<BTreeSet<String>>,
+}
+
+pub(super) fn session_gone() -> StepError {
+    StepError::not_sent("the session has expired")
+}
+
+impl ModelClient {
+    /// Sends a call. A driver knows that one which writes nothing has had no effect.
+    fn call<T: Send + 'static>(
+        &self,
+        call: Call,
+        mut run: impl FnMut(&mut ServerState) -> Result<T, StepError> + Send + 'static,
+    ) -> SessionFuture<'static, T> {
+        use CallKind::{Entries, Heartbeat, Inspect, List, Open, Read, Watch};
+        let is_counted = !matches!(call.kind, Heartbeat | Entries | Watch | Open);
+        self.round_trips.fetch_add(is_counted.into(), Ordering::Relaxed);
+        let only_reads = matches!(call.kind, Read | Inspect | List | Entries | Watch);
+        let (model, limit) = (self.model.clone(), self.options.response_limit);
+        let reply = self.link.call(call, limit, move || model.serve(&mut run));
+        let without_effect = move |error: StepError| {
+            if only_reads {
+                StepError::none(error.cause)
+            } else {
+                error
+            }
+        };
+        reply.map_err(without_effect).boxed()
+    }
+
+    /// The moment that an answered request proves.
+    fn proven_by(&self, sent: Moment) -> Moment {
+        if self
+            .model
+            .with(|state| state.has(SessionDefect::ProofCountsFromTheReply))
+        {
+            Moment::of(&*self.clock)
+        } else {
+            sent
+        }
+    }
+}
+
+impl Ensemble for ModelClient {
+    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
+        Box::pin(async move {
+            let (sent, link, timeout) = (
+                Moment::of(&*self.clock),
+                self.link.number(),
+                self.options.session_timeout,
+            );
+            let opening = self.call(Call::new(CallKind::Open, NODE), move |state| {
+                Ok(state.open(link, timeout))
+            });
+            let ((id, timeout), since) = (opening.await?, self.proven_by(sent));
+            Ok(Arc::new(ModelSession {
+                client: Self::clone(&self),
+                id,
+                proof: Arc::new(SessionProof::new(timeout, since)),
+                last_heartbeat: Mutex::new(since),
+                generation: AtomicU64::new(0),
+                released: Mutex::default(),
+            }) as _)
+        })
+    }
+
+    fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
+        let is_offered = !self.model.freedoms.needs_session;
+        Box::pin(async move { Ok(is_offered.then(|| Arc::new(self.clone()) as _)) })
+    }
+
+    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
+        let diagnosis = |(_, findings)| vec![Diagnosis::new(ADDRESS.to_owned(), "model".to_owned(), None, findings)];
+        session.map_ok(diagnosis).boxed()
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.round_trips.load(Ordering::Relaxed)
+    }
+}
+
+impl NameAccess for ModelClient {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        let (call, read) = (call_about(CallKind::Read, name), NameChange::of(name));
+        self.call(call, move |state| {
+            Ok(state.snapshot_for(&read, state.revision, u64::MAX))
+        })
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        let (call, name) = (call_about(CallKind::Inspect, name), name.clone());
+        self.call(call, move |state| Ok(state.inspect(&name)))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
+        let (call, prefix) = (Call::new(CallKind::List, NODE), prefix.to_owned());
+        self.call(call, move |state| Ok(state.list(&prefix, &cursor)))
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        let (call, entries) = (call_for(CallKind::Remove, entries), entries.to_vec());
+        self.call(call, move |state| Ok(state.remove(None, &entries)))
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.model.unix_time()
+    }
+}
+
+impl ModelSession {
+    /// Sends a call, which fails after the session's end if the store needs one for everything.
+    pub(super) fn call<T: Send + 'static>(
+        &self,
+        call: Call,
+        mut run: impl FnMut(&mut ServerState) -> Result<T, StepError> + Send + 'static,
+    ) -> SessionFuture<'_, T> {
+        let id = self.id;
+        let reply = self.client.call(call, move |state| {
+            if state.freedoms.needs_session && !state.sessions.contains_key(&id) {
+                return Err(session_gone());
+            }
+            run(state)
+        });
+        reply.map(|result| self.checked(result)).boxed()
+    }
+
+    pub(super) fn checked<T>(&self, result: Result<T, StepError>) -> Result<T, StepError> {
+        if result.as_ref().is_err_and(|error| *error == session_gone()) {
+            self.proof.mark_gone();
+        }
+        result
+    }
+
+    fn note_released(&self, entries: &[Entry]) {
+        if self.client.model.freedoms.loses_releases {
+            let own = entries.iter().filter(|entry| parts_of(entry).0 == self.id);
+            lock(&self.released).extend(own.map(|entry| entry.key.clone()));
+        }
+    }
+
+    /// Returns `None` if another caller's `settle` has overtaken the commit.
+    async fn send_commit(&self, changes: &[NameChange]) -> Result<Option<Committed>, StepError> {
+        let (id, generation) = (self.id, self.generation.load(Ordering::Relaxed));
+        let (call, changes, mut has_run) = (call_of(changes), changes.to_vec(), false);
+        let run = move |state: &mut ServerState| {
+            // No driver sends a transaction twice.
+            if std::mem::replace(&mut has_run, changes.iter().any(writes)) {
+                return Err(StepError::not_sent("a transaction is never repeated"));
+            }
+            match state.commit(id, generation, &changes) {
+                Ok(committed) => Ok(Some(committed)),
+                Err(Rejection::Settled) => Ok(None),
+                Err(Rejection::SessionGone) => Err(session_gone()),
+            }
+        };
+        self.call(call, run).await
+    }
+}
+
+impl NameAccess for ModelSession {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.commit_one(NameChange::of(name))
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        let (call, id, name) = (call_about(CallKind::Inspect, name), self.id, name.clone());
+        self.call(call, move |state| {
+            state.note_seen(Some(id), state.revision);
+            Ok(state.inspect(&name))
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
+        let (call, prefix) = (Call::new(CallKind::List, NODE), prefix.to_owned());
+        self.call(call, move |state| Ok(state.list(&prefix, &cursor)))
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        let (call, id, sent) = (call_for(CallKind::Remove, entries), self.id, entries.to_vec());
+        let removed = self.call(call, move |state| Ok(state.remove(Some(id), &sent)));
+        removed.inspect_ok(|_| self.note_released(entries)).boxed()
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.client.unix_time()
+    }
+}
+
+impl Session for ModelSession {
+    fn proof(&self) -> &Arc<SessionProof> {
+        &self.proof
+    }
+
+    fn has_added(&self, entry: &Entry) -> bool {
+        parts_of(entry).0 == self.id && !lock(&self.released).contains(&entry.key)
+    }
+
+    fn tokens_at(&self, revision: u64) -> TokenBlock {
+        self.client.model.with(|state| state.tokens_at(revision))
+    }
+
+    /// It also removes the entries that a crash has restored, and forgets the releases that are flushed.
+    fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
+        Box::pin(async move {
+            let (id, mut flushed) = (self.id, lock(&self.released).clone());
+            let (call, must_be_durable) = (Call::new(CallKind::Entries, NODE), !flushed.is_empty());
+            let listing = self.call(call, move |state| Ok(state.entries_of(id, must_be_durable)));
+            let mut entries = listing.await?;
+            let restored = entries.extract_if(.., |(_, entry)| flushed.remove(&entry.key));
+            let restored: Vec<_> = restored.map(|(_, entry)| entry).collect();
+            lock(&self.released).retain(|key| !flushed.contains(key));
+            if !restored.is_empty() {
+                self.remove(&restored).await?;
+            }
+            Ok(entries)
+        })
+    }
+
+    fn heartbeat(&self) -> SessionFuture<'_, ()> {
+        Box::pin(async move {
+            let (id, sent, previous) = (self.id, Moment::of(&*self.client.clock), *lock(&self.last_heartbeat));
+            let call = Call::new(CallKind::Heartbeat, NODE);
+            self.call(call, move |state| state.heartbeat(id).ok_or_else(session_gone))
+                .await?;
+            let proven = self.client.proven_by(sent);
+            *lock(&self.last_heartbeat) = proven;
+            let proves_previous = self.client.model.freedoms.proves_previous_heartbeat;
+            self.proof.confirm(if proves_previous { previous } else { proven });
+            Ok(())
+        })
+    }
+
+    fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
+        Box::pin(async move {
+            loop {
+                if let Some(committed) = self.send_commit(changes).await? {
+                    let applied = changes.iter().filter(|_| committed.is_applied);
+                    applied.for_each(|change| self.note_released(&change.remove));
+                    return Ok(committed);
+                }
+            }
+        })
+    }
+
+    fn settle(&self) -> SessionFuture<'_, ()> {
+        let (id, generation) = (self.id, self.generation.fetch_add(1, Ordering::Relaxed) + 1);
+        let call = Call::new(CallKind::Settle, NODE);
+        self.call(call, move |state| state.settle(id, generation).ok_or_else(session_gone))
+    }
+
+    fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
+        let (id, run) = (self.id, entry.clone());
+        let call = call_for(CallKind::Cooldown, std::slice::from_ref(entry));
+        self.call(call, move |state| Ok(state.add_cooldown(id, &run, length)))
+    }
+
+    fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        let (call, name) = (call_about(CallKind::List, name), name.clone());
+        self.call(call, move |state| Ok(state.is_crowded(&name)))
+    }
+
+    fn delete_empty_parents<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        if !self.client.model.freedoms.keeps_parents {
+            return Box::pin(async { Ok(false) });
+        }
+        let (call, name) = (call_about(CallKind::DeleteParents, name), name.clone());
+        self.call(call, move |state| Ok(state.delete_empty_parent(name.as_str())))
+    }
+
+    fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        let (name, seen) = (seen.name.clone(), seen.revision);
+        Box::pin(async move { self.wait_for(Watched { name, seen, entries }).await })
+    }
+
+    fn close(&self) -> SessionFuture<'_, ()> {
+        let (call, id) = (Call::new(CallKind::Close, NODE), self.id);
+        let closed = self.client.call(call, move |state| {
+            state.end_sessions(|other, _| other == id);
+            Ok(())
+        });
+        closed.inspect_ok(|()| self.proof.mark_gone()).boxed()
+    }
+}

@@ -1,0 +1,276 @@
+//! A store with sessions in memory, on which the shipped session engine runs in virtual time.
+//!
+//! The model uses every freedom of the trait `Session`, in the way of one [`Flavour`]. It chooses some of them at
+//! random: how far a read lags, and whether a watch ends without a change or reports a removal only as a change. The
+//! contract test holds each flavour against its real store. The drivers and the SQL are not covered.
+
+mod calls;
+mod client;
+mod flavour;
+mod history;
+mod read;
+mod server;
+mod watch;
+mod write;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use self::client::ModelClient;
+use self::flavour::Freedoms;
+pub use self::flavour::{Flavour, SessionDefect};
+use self::history::{LATEST, NameHistory};
+use self::server::{ServerState, StoredSession};
+use super::{Link, Network};
+use crate::backend::session::SessionEngine;
+use crate::backend::session::config::SessionConfig;
+use crate::backend::session::store::Ensemble;
+use crate::backend::session::url::UrlSyntax;
+use crate::base::clock::Clock;
+use crate::base::{lock, task};
+use crate::error::Error;
+use crate::keeper::{Keeper, KeeperBuilder};
+
+/// The server's number in the network.
+const NODE: usize = 0;
+
+/// The server's address in messages.
+const ADDRESS: &str = "model:1";
+
+/// The Unix time at which each model starts.
+const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+
+/// What a URL would set.
+#[derive(Clone, Copy, Debug)]
+pub struct SessionOptions {
+    /// The default is 30 seconds.
+    pub session_timeout: Duration,
+    /// The default is 2 seconds.
+    pub response_limit: Duration,
+}
+
+impl Default for SessionOptions {
+    fn default() -> Self {
+        let config = default_config();
+        Self {
+            session_timeout: config.session_timeout,
+            response_limit: config.options.response_limit,
+        }
+    }
+}
+
+fn default_config() -> SessionConfig {
+    SessionConfig::from_url(&format!("etcd://{ADDRESS}"), &UrlSyntax::ETCD).expect("the URL is valid")
+}
+
+/// One server, which is node 0 of its network. Clones share it.
+#[derive(Clone, Debug)]
+pub struct SessionModel {
+    network: Network,
+    freedoms: Freedoms,
+    shared: Arc<SharedServer>,
+}
+
+#[derive(Debug)]
+struct SharedServer {
+    state: Mutex<ServerState>,
+    clock: Arc<dyn Clock>,
+    /// The keepers' Unix time when `clock` was zero.
+    epoch: Mutex<Duration>,
+    /// Wakes the task that ends sessions, because one is due earlier than it thought.
+    rescheduled: Arc<Notify>,
+}
+
+/// The names and the sessions at one moment.
+#[derive(Clone, Debug)]
+pub struct SessionBackup(BTreeMap<String, NameHistory>, BTreeMap<u64, StoredSession>);
+
+impl SessionModel {
+    /// Starts a server on the current runtime.
+    pub fn new(network: &Network, flavour: Flavour) -> Self {
+        let shared = Arc::new(SharedServer {
+            state: Mutex::new(ServerState::new(flavour.freedoms())),
+            clock: network.clock(),
+            epoch: Mutex::new(EPOCH),
+            rescheduled: Arc::default(),
+        });
+        let expiring = keep_expiring(Arc::downgrade(&shared), Arc::clone(&shared.rescheduled));
+        task::spawn(&Handle::current(), expiring);
+        Self {
+            network: network.clone(),
+            freedoms: flavour.freedoms(),
+            shared,
+        }
+    }
+
+    /// A keeper with the default limits. It opens its session with its first write.
+    pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
+        self.keeper_with(link, builder, SessionOptions::default())
+    }
+
+    /// A keeper that has connected, as by [`KeeperBuilder::connect`]. It has a session if it records its process.
+    ///
+    /// # Errors
+    /// If the server does not reply.
+    pub async fn connect(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Result<Keeper, Error> {
+        self.keeper_with(link, builder, options).connected().await
+    }
+
+    /// Like [`keeper`](Self::keeper), with other limits.
+    pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Keeper {
+        let mut config = default_config();
+        (config.session_timeout, config.options.response_limit) = (options.session_timeout, options.response_limit);
+        let records_process = builder.records_process();
+        link.keeper(builder, options.response_limit, |clock, process, runtime| {
+            let ensemble = self.ensemble(link, options, Arc::clone(&clock));
+            SessionEngine::new(ensemble, &config, records_process.then_some(process), clock, runtime)
+        })
+    }
+
+    /// The driver by itself, without an engine.
+    pub(crate) fn ensemble(&self, link: &Link, options: SessionOptions, clock: Arc<dyn Clock>) -> Arc<dyn Ensemble> {
+        Arc::new(ModelClient {
+            model: self.clone(),
+            link: link.clone(),
+            options,
+            clock,
+            round_trips: Arc::default(),
+        })
+    }
+
+    /// Makes the store break one of its promises from now on.
+    pub fn plant(&self, defect: SessionDefect) {
+        self.with(|state| state.defects.push(defect));
+    }
+
+    /// Turns off the choices at random, for tests that count requests: no read lags, and each watch event is exact.
+    pub fn steady(&self) {
+        self.with(|state| state.is_steady = true);
+    }
+
+    /// Ends the sessions of one process now, as an operator can. Its holders may not know that before their deadline.
+    pub fn end_sessions(&self, link: &Link) {
+        self.with(|state| state.end_sessions(|_, session| session.link == link.number()));
+    }
+
+    /// How long the server keeps the last session of one process without another heartbeat.
+    pub fn session_time_left(&self, link: &Link) -> Option<Duration> {
+        self.with(|state| {
+            let own = state.sessions.values().filter(|session| session.link == link.number());
+            own.map(|session| session.expires.saturating_sub(state.now)).max()
+        })
+    }
+
+    /// Makes all current watches fail.
+    pub fn break_watches(&self) {
+        self.with(ServerState::break_watches);
+    }
+
+    /// Stops the server, which then refuses connections. PostgreSQL loses the releases that it has not flushed.
+    pub fn crash(&self) {
+        self.network.stop(NODE);
+        self.with(ServerState::crash);
+    }
+
+    /// Starts the server again. On etcd and ZooKeeper, each session gets its whole timeout.
+    pub fn restart(&self) {
+        self.with(ServerState::restart);
+        self.network.start(NODE);
+    }
+
+    /// Answers the reads of sessions from the present state until the next restart, unless they must be durable.
+    ///
+    /// A deposed primary of PostgreSQL does that. The network needs a latency, because each watch then ends at once.
+    pub fn depose(&self) {
+        self.with(|state| state.deposed_at = Some(state.revision).filter(|_| state.freedoms.loses_releases));
+    }
+
+    /// Copies the names and the sessions.
+    pub fn back_up(&self) -> SessionBackup {
+        self.with(|state| SessionBackup(state.names.clone(), state.sessions.clone()))
+    }
+
+    /// Replaces the names and the sessions, and restarts the server with a higher revision.
+    pub fn restore(&self, backup: SessionBackup) {
+        self.with(|state| {
+            let mut names: Vec<_> = state.names.keys().chain(backup.0.keys()).cloned().collect();
+            names.sort_unstable();
+            names.dedup();
+            SessionBackup(state.names, state.sessions) = backup;
+            state.note_rewrite(names);
+        });
+        self.restart();
+    }
+
+    /// Moves the wall clock of all keepers back. Only the TTLs of records follow it.
+    pub fn step_clock_back(&self, step: Duration) {
+        *lock(&self.shared.epoch) -= step;
+    }
+
+    /// Moves the wall clock of all keepers forward.
+    pub fn step_clock_forward(&self, step: Duration) {
+        *lock(&self.shared.epoch) += step;
+    }
+
+    /// The names that have an entry or a record, in order. Those of the keepers themselves start with `lockkeeper_`.
+    pub fn names(&self) -> Vec<String> {
+        self.with(|state| {
+            let used = state.names.iter().filter(|(_, history)| !history.is_empty());
+            used.map(|(name, _)| name.clone()).collect()
+        })
+    }
+
+    /// The role and the owner id of each entry of a name, in the order of the queue.
+    pub fn entries(&self, name: &str) -> Vec<(&'static str, String)> {
+        self.with(|state| {
+            let stored = state.names.get(name).into_iter().flat_map(|it| it.entries_at(LATEST));
+            let entries = stored.map(|stored| &stored.value.entry);
+            (entries.map(|entry| (calls::word_of(entry.role), entry.owner.as_str().to_owned()))).collect()
+        })
+    }
+
+    /// The text of a name's record.
+    pub fn record(&self, name: &str) -> Option<String> {
+        self.with(|state| Some(state.names.get(name)?.record_at(LATEST)?.value.text.clone()))
+    }
+
+    fn unix_time(&self) -> Duration {
+        *lock(&self.shared.epoch) + self.shared.clock.now()
+    }
+
+    /// Runs a request. That it has arrived shows that the server is up.
+    fn serve<T>(&self, run: impl FnOnce(&mut ServerState) -> T) -> T {
+        self.with(|state| state.is_down.then(|| state.restart()));
+        self.with(run)
+    }
+
+    fn with<T>(&self, run: impl FnOnce(&mut ServerState) -> T) -> T {
+        let state = &mut *lock(&self.shared.state);
+        state.advance(self.shared.clock.now());
+        let (before, result) = (state.next_expiry(), run(state));
+        if state.next_expiry().unwrap_or(Duration::MAX) < before.unwrap_or(Duration::MAX) {
+            self.shared.rescheduled.notify_one();
+        }
+        result
+    }
+}
+
+/// Ends sessions and cooldowns on time, so that their watches fire without a request.
+async fn keep_expiring(server: Weak<SharedServer>, rescheduled: Arc<Notify>) {
+    let advance = |server: Arc<SharedServer>| {
+        let (mut state, now) = (lock(&server.state), server.clock.now());
+        state.advance(now);
+        state.next_expiry().map(|due| due.saturating_sub(now))
+    };
+    while let Some(pause) = server.upgrade().map(advance) {
+        match pause {
+            Some(pause) => drop(timeout(pause, rescheduled.notified()).await),
+            None => rescheduled.notified().await,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Watches. The request and the event each travel over the network, and losing either breaks the watch.
+
+use std::future::pending;
+use std::time::Duration;
+
+use futures_util::TryFutureExt;
+use futures_util::future::{OptionFuture, select_all};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::calls::call_for;
+use super::client::{ModelSession, session_gone};
+use super::flavour::RemovalReport;
+use super::history::LATEST;
+use super::server::{ServerState, WakerKey};
+use super::{ADDRESS, NODE};
+use crate::backend::session::snapshot::{Entry, Role};
+use crate::backend::session::store::WatchEvent;
+use crate::base::name::Name;
+use crate::engine::{Cause, StepError};
+use crate::simulation::{Call, CallKind};
+
+/// One in so many watches ends without a change, and one in so many reports a removal only as a change.
+const WATCHES_PER_WHIM: u32 = 8;
+
+/// The longest time until a watch ends without a change.
+const MAX_SPURIOUS_DELAY_MS: u64 = 2_000;
+
+/// What a watch waits for.
+pub(super) struct Watched {
+    pub(super) name: Name,
+    pub(super) seen: u64,
+    pub(super) entries: Vec<Entry>,
+}
+
+enum WatchState {
+    Ended(WatchEvent),
+    /// It is worth looking again when one of these ends.
+    Waiting(Vec<oneshot::Receiver<()>>),
+    Broken,
+    SessionGone,
+}
+
+impl ServerState {
+    fn has_whim(&self) -> bool {
+        !self.is_steady && fastrand::u32(..WATCHES_PER_WHIM) == 0
+    }
+
+    fn poll_watch(&mut self, session: u64, epoch: u64, watched: &Watched) -> WatchState {
+        if epoch != self.watch_epoch {
+            return WatchState::Broken;
+        }
+        if self.freedoms.needs_session && !self.sessions.contains_key(&session) {
+            return WatchState::SessionGone;
+        }
+        if let Some(event) = self.event(watched) {
+            self.note_seen(Some(session), self.revision);
+            return WatchState::Ended(event);
+        }
+        let name = (watched.entries.is_empty()).then(|| WakerKey::Name(watched.name.as_str().to_owned()));
+        let entries = watched.entries.iter().map(|entry| WakerKey::Entry(entry.key.clone()));
+        let register = |key| {
+            let ((sender, receiver), wakers) = (oneshot::channel(), self.wakers.entry(key).or_default());
+            wakers.retain(|waker| !waker.is_closed());
+            wakers.push(sender);
+            receiver
+        };
+        WatchState::Waiting(entries.chain(name).map(register).collect())
+    }
+
+    fn event(&self, watched: &Watched) -> Option<WatchEvent> {
+        let history = self.names.get(watched.name.as_str())?;
+        let revision = history.changed_at(LATEST);
+        let Some(own) = watched.entries.last() else {
+            return (revision > watched.seen).then_some(WatchEvent::Changed);
+        };
+        if watched.entries.iter().rposition(|entry| !self.exists(entry))? > 0 || self.has_whim() {
+            return Some(WatchEvent::Changed);
+        }
+        let first = history.entries_at(LATEST).next();
+        let is_first = watched.entries.len() == 2 && first.is_some_and(|it| it.value.entry.position == own.position);
+        let is_exclusive = matches!(own.role, Role::Mutex | Role::Candidate);
+        let (revision, none_ahead) = match self.freedoms.removal_report {
+            RemovalReport::Full => (revision, is_first && is_exclusive),
+            RemovalReport::Bare => (0, false),
+            RemovalReport::OnlyGrants if is_first && (is_exclusive || own.role == Role::Job) => (0, true),
+            RemovalReport::OnlyGrants => return Some(WatchEvent::Changed),
+        };
+        Some(WatchEvent::FirstRemoved { revision, none_ahead })
+    }
+}
+
+impl ModelSession {
+    pub(super) async fn wait_for(&self, watched: Watched) -> Result<WatchEvent, StepError> {
+        let client = &self.client;
+        let describe = |kind| Call {
+            names: vec![watched.name.as_str().to_owned()],
+            ..call_for(kind, &watched.entries)
+        };
+        let register = || self.call(describe(CallKind::Watch), |state| Ok(state.watch_epoch));
+        let epoch = register().await?;
+        let ending = async {
+            loop {
+                match client.model.with(|state| state.poll_watch(self.id, epoch, &watched)) {
+                    WatchState::Ended(event) => return Ok(event),
+                    WatchState::Waiting(wakers) => drop(select_all(wakers).await),
+                    WatchState::Broken => return Err(StepError::not_sent("the watch broke")),
+                    WatchState::SessionGone => return Err(session_gone()),
+                }
+            }
+        };
+        let spurious = async {
+            let is_spurious = client.model.with(|state| state.has_whim());
+            let delay = is_spurious.then(|| Duration::from_millis(fastrand::u64(1..=MAX_SPURIOUS_DELAY_MS)));
+            if OptionFuture::from(delay.map(sleep)).await.is_none() {
+                pending::<()>().await;
+            }
+        };
+        // A driver finds a silent connection by asking.
+        let silence = async {
+            loop {
+                client.link.disconnected(NODE).await;
+                if let Err(error) = register().await {
+                    return error;
+                }
+            }
+        };
+        let event = tokio::select! {
+            biased;
+            error = silence => return Err(error),
+            event = ending => event,
+            () = spurious => Ok(WatchEvent::Changed),
+        };
+        let (arrival, arrived) = oneshot::channel();
+        let (mut arrival, limit) = (Some(arrival), client.options.response_limit);
+        let signal = describe(CallKind::Signal);
+        client
+            .link
+            .signal(signal, move || _ = arrival.take().map(|it| it.send(())));
+        // The client cannot tell a lost event from a late one.
+        let arrived = arrived.or_else(|_| pending::<Result<(), ()>>());
+        match timeout(limit, arrived).await {
+            Ok(_) => self.checked(event),
+            Err(_) => Err(StepError::none(Cause::no_reply("watch event", ADDRESS, limit))),
+        }
+    }
+}

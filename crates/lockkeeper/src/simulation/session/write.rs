@@ -1,0 +1,189 @@
+//! The server's side of the calls that write.
+
+use std::time::Duration;
+
+use super::flavour::{EmptyCheck, RepeatedCooldown};
+use super::history::{LATEST, StoredEntry, Versioned};
+use super::server::{ServerState, WakerKey};
+use crate::backend::session::snapshot::{Entry, ObjectRecord};
+use crate::backend::session::store::{Committed, NameChange, NewEntry};
+
+/// Why the server did not run a commit.
+pub(super) enum Rejection {
+    SessionGone,
+    /// The session has settled the commit's generation.
+    Settled,
+}
+
+/// The session that added an entry, and its name. A key is `SESSION/ID/NAME`, where a cooldown has session 0.
+pub(super) fn parts_of(entry: &Entry) -> (u64, &str) {
+    let mut parts = entry.key.splitn(3, '/');
+    let session = parts.next().and_then(|session| session.parse().ok());
+    (session.unwrap_or(0), parts.nth(1).unwrap_or_default())
+}
+
+pub(super) fn writes(change: &NameChange) -> bool {
+    !change.add.is_empty() || !change.remove.is_empty() || change.record.is_some()
+}
+
+impl ServerState {
+    pub(super) fn commit(
+        &mut self,
+        session: u64,
+        generation: u64,
+        changes: &[NameChange],
+    ) -> Result<Committed, Rejection> {
+        let has_writes = changes.iter().any(writes);
+        match self.sessions.get(&session) {
+            None if has_writes || self.freedoms.needs_session => return Err(Rejection::SessionGone),
+            Some(stored) if has_writes && stored.generation > generation => return Err(Rejection::Settled),
+            _ => {}
+        }
+        let is_applied = changes.iter().all(|change| self.allows(change));
+        let first_new = (is_applied && has_writes).then(|| self.apply(session, changes));
+        let revision = self.revision_to_read(session, changes);
+        let snapshot = |change| self.snapshot_for(change, revision, first_new.unwrap_or(LATEST));
+        Ok(Committed {
+            is_applied,
+            snapshots: changes.iter().map(snapshot).collect(),
+        })
+    }
+
+    fn allows(&self, change: &NameChange) -> bool {
+        let history = self.names.get(change.name.as_str());
+        let version = history.and_then(|history| Some(history.record_at(LATEST)?.value.version));
+        let has_entries = history.is_some_and(|history| history.entries_at(LATEST).next().is_some());
+        let is_occupied = match self.freedoms.empty_check {
+            EmptyCheck::Nothing => false,
+            EmptyCheck::Entries => has_entries,
+            EmptyCheck::EntriesOrRecord => has_entries || version.is_some(),
+        };
+        !(change.if_empty && is_occupied)
+            && change.if_record.is_none_or(|expected| expected == version)
+            && change.remove.iter().all(|entry| self.exists(entry))
+    }
+
+    pub(super) fn exists(&self, entry: &Entry) -> bool {
+        let history = self.names.get(parts_of(entry).1);
+        history.is_some_and(|history| history.find(entry).is_some())
+    }
+
+    /// Returns the revision of the transaction.
+    fn apply(&mut self, session: u64, changes: &[NameChange]) -> u64 {
+        let only_releases = |change: &NameChange| {
+            change.add.is_empty() && change.record.is_none() && are_own(Some(session), &change.remove)
+        };
+        self.begin_write(!changes.iter().all(only_releases));
+        let revision = self.revision;
+        for change in changes.iter().filter(|change| writes(change)) {
+            let name = change.name.as_str();
+            change.remove.iter().for_each(|entry| self.mark_removed(entry));
+            let first_id = self.last_id + 1;
+            for new in &change.add {
+                let distinct = self.freedoms.has_distinct_positions;
+                let position = if distinct { self.last_id + 1 } else { first_id };
+                self.add(name, Some(session), new, position.cast_signed(), None);
+            }
+            if let Some(text) = change.record.clone() {
+                let (history, session) = (self.history_mut(name), change.is_record_ephemeral.then_some(session));
+                history.delete_record(revision);
+                let version = revision;
+                let record = text.map(|text| Versioned::new(ObjectRecord { text, version }, session, revision));
+                history.records.extend(record);
+            }
+            self.note_change(name);
+        }
+        revision
+    }
+
+    /// Adds an entry in the current transaction. It gets the position `last` unless it has one.
+    fn add(&mut self, name: &str, session: Option<u64>, new: &NewEntry, last: i64, length: Option<Duration>) -> Entry {
+        self.last_id += 1;
+        let tokens = self.freedoms.tokens_of_entry(self.token_revision(self.revision));
+        let entry = Entry {
+            key: format!("{}/{}/{name}", session.unwrap_or(0), self.last_id),
+            owner: new.owner.clone(),
+            is_foreign: false,
+            role: new.role,
+            position: new.position.unwrap_or(last),
+            token: (self.freedoms.tokens_at_entry)(new.role).then_some(tokens),
+            text: new.text.as_deref().map(str::to_owned),
+            session: None,
+            time_left: None,
+        };
+        let stored = StoredEntry {
+            entry: entry.clone(),
+            period: length.map(|length| (self.now, length)),
+        };
+        let stored = Versioned::new(stored, session, self.revision);
+        self.history_mut(name).add(stored);
+        entry
+    }
+
+    fn mark_removed(&mut self, entry: &Entry) {
+        let (revision, history) = (self.revision, self.history_mut(parts_of(entry).1));
+        if let Some(index) = history.find(entry) {
+            history.entries[index].removed = Some(revision);
+        }
+        self.wakers.remove(&WakerKey::Entry(entry.key.clone()));
+    }
+
+    /// Removes entries for a session, or for none. Returns how many of them existed.
+    pub(super) fn remove(&mut self, session: Option<u64>, entries: &[Entry]) -> usize {
+        let (is_durable, mut removed) = (!are_own(session, entries), 0);
+        // No store promises one transaction for all of them.
+        for entry in entries {
+            if self.exists(entry) {
+                self.begin_write(is_durable);
+                self.mark_removed(entry);
+                self.note_change(parts_of(entry).1);
+                removed += 1;
+            }
+        }
+        if is_durable {
+            self.flush();
+        }
+        self.note_seen(session, self.revision);
+        removed
+    }
+
+    pub(super) fn add_cooldown(&mut self, session: u64, run: &Entry, length: Duration) -> bool {
+        let (name, now, freedoms) = (parts_of(run).1, self.now, self.freedoms);
+        let is_ahead = |it: &Versioned<StoredEntry>| it.value.entry.position < run.position;
+        if !self.exists(run) || (freedoms.checks_run && self.names[name].entries_at(LATEST).any(is_ahead)) {
+            return false;
+        }
+        let beside = self.history_mut(name).entries.iter_mut();
+        let mut beside = beside.filter(|it| it.removed.is_none() && it.value.entry.position == run.position);
+        match (
+            beside.find_map(|it| it.value.period.as_mut()),
+            freedoms.repeated_cooldown,
+        ) {
+            (Some(_), RepeatedCooldown::DoesNothing) => {}
+            (Some((began, earlier)), RepeatedCooldown::Extends) => {
+                *earlier = (*earlier).max((now - *began).saturating_add(length));
+                self.flush();
+            }
+            _ => {
+                self.begin_write(true);
+                let cooldown = self.add(name, None, &NewEntry::cooldown_of(run), 0, Some(length));
+                self.note_change(name);
+                if freedoms.has_leases {
+                    let end = now.saturating_add(freedoms.granted(length));
+                    self.leased_cooldowns.insert((end, self.last_id), cooldown);
+                }
+            }
+        }
+        self.note_seen(Some(session), self.revision);
+        true
+    }
+
+    pub(super) fn delete_empty_parent(&mut self, name: &str) -> bool {
+        let history = self.names.get_mut(name).filter(|history| history.is_empty());
+        history.is_some_and(|history| std::mem::take(&mut history.has_parent)) && self.freedoms.keeps_parents
+    }
+}
+
+fn are_own(session: Option<u64>, entries: &[Entry]) -> bool {
+    entries.iter().all(|entry| Some(parts_of(entry).0) == session)
+}

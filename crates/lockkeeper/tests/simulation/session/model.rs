@@ -1,0 +1,104 @@
+//! The controls of the model do what the other tests take for granted.
+
+use lockkeeper::simulation::{CallKind, Matcher, SessionDefect};
+use lockkeeper::{Error, HoldState};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed};
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_lock_takes_one_request_and_reaches_the_next_waiter_by_its_watch(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process().await);
+    let (held, took) = timed(holder.mutex("a").lock()).await;
+    assert_eq!(took, ROUND_TRIP);
+    let (held, waiter) = (held.unwrap(), site.enqueue(&other, "a").await);
+    let (token, released) = (held.token(), Instant::now());
+    held.unlock().await.unwrap();
+    let (guard, granted) = waiter.await.unwrap().unwrap();
+    assert!(guard.token() > token);
+    assert_eq!((granted - released, other.link.count(&commits("a"))), (ROUND_TRIP, 1));
+    drop(guard);
+    site.is_without("a").await;
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_silent_holder_knows_of_its_loss_before_its_session_expires(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process_for(secs(6)).await, site.process().await);
+    let (held, waiter) = (holder.mutex("a").lock().await.unwrap(), site.enqueue(&other, "a").await);
+    sleep(ms(2_500)).await;
+    holder.link.partition();
+    let left = site.model.session_time_left(&holder.link).unwrap();
+    let (_, lost_after) = timed(held.lost()).await;
+    let (granted, took) = timed(waiter).await;
+    drop(granted.unwrap().unwrap());
+    assert!(lost_after < left);
+    assert_eq!(lost_after + took, left + ms(1));
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_late_commit_has_no_effect_unless_settling_is_broken(flavour: Flavour) {
+    for is_broken in [false, true] {
+        let site = Site::on(flavour);
+        let process = site.process_for(secs(3_600)).await;
+        if is_broken {
+            site.model.plant(SessionDefect::SettleDoesNothing);
+        }
+        process.link.on(commits("a")).nth(1).delay_requests(secs(5));
+        process.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+        site.network.settled().await;
+        assert_eq!(site.roles("a").len(), usize::from(is_broken));
+    }
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn only_postgres_loses_a_release_in_a_crash_and_its_keeper_repeats_it(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = site.process().await;
+    process.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+    site.model.crash();
+    assert!(matches!(process.inspect("a").await, Err(Error::Unreachable { .. })));
+    assert_eq!(site.roles("a").len(), usize::from(flavour == Postgres));
+    site.model.restart();
+    site.is_without("a").await;
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_waiter_survives_a_broken_watch_and_a_lost_event(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process().await);
+    let (held, waiter) = (holder.mutex("a").lock().await.unwrap(), site.enqueue(&other, "a").await);
+    site.model.break_watches();
+    sleep(ms(200)).await;
+    assert_eq!(other.link.count(&Matcher::kind(CallKind::Watch)), 2);
+    other.link.on(Matcher::signals()).nth(1).black_hole();
+    held.unlock().await.unwrap();
+    let (granted, took) = timed(waiter).await;
+    drop(granted.unwrap().unwrap());
+    assert!((secs(2)..ms(2_200)).contains(&took), "{took:?}");
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_holder_learns_that_an_operator_has_ended_its_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = site.process().await;
+    let held = process.mutex("a").lock().await.unwrap();
+    site.model.end_sessions(&process.link);
+    assert_eq!(site.model.names(), [""; 0]);
+    soon("the loss", held.lost()).await;
+    drop(held);
+    assert_eq!(process.mutex("a").lock().await.unwrap().state(), HoldState::Held);
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn records_expire_in_virtual_time(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let barrier = site.process().await.barrier("b", 1);
+    barrier.wait().await.unwrap();
+    sleep(secs(59)).await;
+    assert!(site.model.record("b").is_some());
+    sleep(secs(2)).await;
+    assert_eq!(site.model.record("b"), None);
+}
