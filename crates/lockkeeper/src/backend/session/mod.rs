@@ -31,6 +31,8 @@ mod semaphore;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 mod sweep;
+#[cfg(all(test, repository))]
+mod tests;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod url;
 #[cfg(feature = "zookeeper")]

@@ -1,0 +1,77 @@
+//! Holds the simulation's model of a store against etcd, ZooKeeper and PostgreSQL, through the trait `Session`.
+//!
+//! Each of the six must keep the [`promises`] of the trait. Where the trait leaves a choice, a [`walk`] of random calls
+//! checks that each flavour of the model chooses as its store does.
+
+mod promises;
+mod subject;
+mod walk;
+
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt;
+
+use self::subject::Subject;
+use self::subject::Where::{self, Model, Real};
+use crate::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
+use crate::simulation::SessionDefect;
+
+#[test(
+    model = [Model(Etcd), Model(ZooKeeper), Model(Postgres)],
+    wire = [Real(Etcd), Real(ZooKeeper), Real(Postgres)]
+)]
+async fn a_store_keeps_its_promises(place: Where) {
+    promises::check_all(&Subject::start(place).await).await;
+}
+
+/// A seed that is always the same, and one that is new.
+#[test(wire = [Etcd, ZooKeeper, Postgres])]
+async fn a_store_answers_like_its_model(flavour: Flavour) {
+    for seed in [walk::SEED, fastrand::u64(..)] {
+        let (real, model) = (answers(Real(flavour), seed).await, answers(Model(flavour), seed).await);
+        if let Some(step) = (0..real.len()).find(|&step| real.get(step) != model.get(step)) {
+            let before = real[step.saturating_sub(5)..step].join("\n");
+            panic!(
+                "seed {seed}, after\n{before}\nstore: {}\nmodel: {}",
+                real[step], model[step]
+            );
+        }
+    }
+}
+
+async fn answers(place: Where, seed: u64) -> Vec<String> {
+    let subject = Subject::start(place).await;
+    subject.model().inspect(|model| model.steady());
+    walk::run(&subject, seed).await
+}
+
+/// So the comparison fails if a store has the model of another.
+#[test(paused)]
+async fn the_walk_tells_the_flavours_apart() {
+    for one in Flavour::ALL {
+        for other in Flavour::ALL {
+            let is_alike = answers(Model(one), walk::SEED).await == answers(Model(other), walk::SEED).await;
+            assert_eq!(is_alike, one == other, "{one:?} and {other:?}");
+        }
+    }
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_planted_defect_breaks_its_promise(flavour: Flavour) {
+    for (defect, promise) in [
+        (SessionDefect::SettleDoesNothing, "a commit took effect after settle"),
+        (SessionDefect::ProofCountsFromTheReply, "the proof counts from a reply"),
+        (
+            SessionDefect::EntriesOutliveTheirSession,
+            "an entry outlived its session",
+        ),
+        (SessionDefect::TokensFall, "a token fell"),
+    ] {
+        let subject = Subject::start(Model(flavour)).await;
+        subject.model().unwrap().plant(defect);
+        let checked = AssertUnwindSafe(promises::check_all(&subject)).catch_unwind().await;
+        let panic = checked.expect_err(promise);
+        let message = panic.downcast_ref::<String>().unwrap();
+        assert!(message.contains(promise), "{defect:?}: {message}");
+    }
+}

@@ -1,0 +1,294 @@
+//! What the comments in [`store`](crate::backend::session::store) promise. The [walk](super::walk) checks the
+//! conditions of commits, and the order and the revisions of snapshots.
+
+use std::collections::BTreeSet;
+use std::slice::from_ref;
+use std::sync::Arc;
+
+use futures_util::future::poll_immediate;
+
+use super::subject::{HOUR, Subject};
+use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock};
+use crate::backend::session::store::{NameAccess, NameChange, NewEntry, Session, WatchEvent};
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::Cursor;
+
+pub(super) async fn check_all(subject: &Subject) {
+    let (one, other) = (subject.open().await, subject.open().await);
+    // A read that may lag takes one of several states at random.
+    for round in 0..8 {
+        a_read_includes_what_it_must(&*one, &*other, &name(&format!("read{round}"))).await;
+    }
+    a_key_is_never_used_again(&*one, &*other).await;
+    tokens_rise([&*one, &*other]).await;
+    an_excerpt_has_the_same_blockers(&*one, &*other).await;
+    a_listing_has_every_name(&*one).await;
+    a_watch_reports_only_what_happened(&one, &*other).await;
+    calls_without_a_session_work(subject, &*one).await;
+    a_proof_counts_from_a_request(subject, &*one).await;
+    settling_ends_unanswered_commits(subject).await;
+    a_session_takes_its_entries_along(subject, &*one).await;
+}
+
+pub(super) fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+fn adding(name: &Name, owner: &str, role: Role) -> NameChange {
+    NameChange::adding(name, NewEntry::new(&Owner::from_text(owner), role))
+}
+
+/// Returns the new entry.
+async fn add(session: &dyn Session, name: &Name, owner: &str, role: Role) -> Entry {
+    let snapshot = session.commit_one(adding(name, owner, role)).await.unwrap();
+    snapshot.entry_of(&Owner::from_text(owner)).unwrap().clone()
+}
+
+async fn remove(access: &dyn NameAccess, entry: &Entry) -> usize {
+    access.remove(from_ref(entry)).await.unwrap()
+}
+
+fn owners(snapshot: &Snapshot) -> Vec<&str> {
+    snapshot.entries.iter().map(|entry| entry.owner.as_str()).collect()
+}
+
+async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, name: &Name) {
+    let read = async |may_lag, must_be_durable| {
+        let change = NameChange {
+            may_lag,
+            must_be_durable,
+            ..NameChange::of(name)
+        };
+        owners(&one.commit_one(change).await.unwrap()).concat()
+    };
+    add(one, name, "a", Role::Mutex).await;
+    assert_eq!(read(true, false).await, "a", "a read missed an own write");
+    add(other, name, "b", Role::Mutex).await;
+    add(other, name, "c", Role::Mutex).await;
+    let (first, second) = (read(true, false).await, read(true, false).await);
+    assert!(first.starts_with('a') && second.starts_with(&first) && "abc".starts_with(&second));
+    assert_eq!(read(false, false).await, "abc");
+    assert_eq!(read(true, false).await, "abc", "a read went back");
+    add(other, name, "d", Role::Mutex).await;
+    assert_eq!(read(false, true).await, "abcd");
+}
+
+async fn a_key_is_never_used_again(one: &dyn Session, other: &dyn Session) {
+    let name = name("keys");
+    let old = add(one, &name, "a", Role::Mutex).await;
+    assert_eq!((remove(one, &old).await, remove(one, &old).await), (1, 0));
+    let new = add(one, &name, "a", Role::Mutex).await;
+    assert_eq!(remove(other, &old).await, 0, "a late removal hit a later entry");
+    assert!(one.has_added(&new) && !other.has_added(&new));
+    assert_eq!(other.remove(&[old, new]).await.unwrap(), 1);
+}
+
+/// The name is unused between the grants, and they take their tokens as the engine does.
+async fn tokens_rise(sessions: [&dyn Session; 2]) {
+    let (name, mut last) = (name("tokens"), 0);
+    let roles = [Role::Mutex, Role::Writer, Role::Candidate, Role::Job, Role::Writer];
+    for (role, session) in roles.into_iter().cycle().zip(sessions.into_iter().cycle()).take(20) {
+        let snapshot = session.commit_one(adding(&name, "a", role)).await.unwrap();
+        let fixed = snapshot.entries[0].token.filter(|_| role != Role::Writer);
+        let TokenBlock { first, size } = fixed.unwrap_or_else(|| session.tokens_at(snapshot.revision));
+        assert!(first > last && size > 0, "a token fell from {last} to {first}");
+        last = first + u64::from(size) - 1;
+        remove(session, &snapshot.entries[0]).await;
+    }
+}
+
+async fn an_excerpt_has_the_same_blockers(one: &dyn Session, other: &dyn Session) {
+    let (name, count) = (name("long"), SHORT_QUEUE + 4);
+    for index in 0..count {
+        let role = if index % 5 < 3 { Role::Reader } else { Role::Writer };
+        add(one, &name, &format!("o{index}"), role).await;
+        assert_eq!(other.is_crowded(&name).await.unwrap(), index >= SHORT_QUEUE, "{index}");
+    }
+    let whole = other.read(&name).await.unwrap();
+    assert_eq!(whole.entries.len(), count);
+    for Entry { owner, .. } in &whole.entries {
+        let ends = |snapshot: &Snapshot| {
+            let own = snapshot.entry_of(owner);
+            let ends = [
+                own,
+                snapshot.entries.first(),
+                snapshot.blockers(own).next(),
+                snapshot.blockers(own).last(),
+            ];
+            ends.map(|entry| entry.map(|entry| entry.key.clone()))
+        };
+        let excerpt = one.commit_one(NameChange::for_owner(&name, owner)).await.unwrap();
+        assert_eq!(ends(&excerpt), ends(&whole));
+    }
+}
+
+async fn a_listing_has_every_name(session: &dyn Session) {
+    let wanted: BTreeSet<_> = (0..40).map(|index| format!("list:{index}")).collect();
+    let changes = Vec::from_iter(wanted.iter().map(|text| adding(&name(text), "a", Role::Mutex)));
+    assert!(session.commit(&changes).await.unwrap().is_applied);
+    let (mut found, mut cursor) = (BTreeSet::new(), Some(Cursor::default()));
+    for _ in 0..wanted.len() {
+        let Some(from) = cursor.take() else { break };
+        let (names, next) = session.list("list:", from).await.unwrap();
+        found.extend(names);
+        cursor = next;
+    }
+    assert!(cursor.is_none() && found.is_superset(&wanted), "{found:?}");
+
+    let first = name("list:0");
+    assert!(!session.delete_empty_parents(&first).await.unwrap());
+    let entry = session.read(&first).await.unwrap().entries.remove(0);
+    remove(session, &entry).await;
+    session.delete_empty_parents(&first).await.unwrap();
+    assert!(!session.delete_empty_parents(&first).await.unwrap());
+    let (names, _) = session.list("list:0", Cursor::default()).await.unwrap();
+    assert!(!names.contains(&"list:0".to_owned()));
+}
+
+/// Each watch must end, whether the change comes before it or while it runs.
+async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn Session) {
+    for is_running in [false, true] {
+        let name = name(&format!("watch-{is_running}"));
+        let mut queue = Vec::new();
+        for owner in ["a", "b", "c"] {
+            queue.push(add(other, &name, owner, Role::Mutex).await);
+        }
+        let own = add(&**one, &name, "own", Role::Mutex).await;
+        let watch = async |entries: &[&Entry], removed: &Entry| {
+            let seen = one.read(&name).await.unwrap();
+            let mut watch = Arc::clone(one).watch(&seen, entries.iter().copied().cloned().collect());
+            let mut early = None;
+            for _ in 0..if is_running { 3 } else { 0 } {
+                early = early.or(poll_immediate(&mut watch).await);
+                if early.is_some() {
+                    break;
+                }
+                one.read(&name).await.unwrap();
+            }
+            assert!(matches!(early, None | Some(Ok(WatchEvent::Changed))), "{early:?}");
+            remove(other, removed).await;
+            match early {
+                Some(event) => (seen, event.unwrap()),
+                None => (seen, watch.await.unwrap()),
+            }
+        };
+        watch(&[], &queue[1]).await;
+        let (_, event) = watch(&[&queue[2], &own], &queue[2]).await;
+        assert!(!matches!(event, WatchEvent::FirstRemoved { none_ahead: true, .. }));
+        if let (seen, WatchEvent::FirstRemoved { revision, .. }) = watch(&[&queue[0], &own], &queue[0]).await {
+            assert!(revision > seen.revision || (revision == 0 && own.token.is_some()));
+        }
+        let last = add(&**one, &name, "last", Role::Mutex).await;
+        assert!(matches!(watch(&[&own, &last], &last).await.1, WatchEvent::Changed));
+    }
+}
+
+async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) {
+    let (driver, name) = (subject.driver(), name("plain"));
+    let access = match driver.without_session().await.unwrap() {
+        Some(access) => access,
+        None => Arc::clone(&driver).open().await.unwrap(),
+    };
+    let mut change = adding(&name, "a", Role::Candidate);
+    change.add[0].text = Some("web-7 é".into());
+    let added = session.commit_one(change).await.unwrap().entries.remove(0);
+    let before = driver.round_trips();
+    assert_eq!(owners(&access.read(&name).await.unwrap()), ["a"]);
+    assert!(driver.round_trips() > before);
+    let found = access.inspect(&name).await.unwrap().entries.remove(0);
+    assert_eq!((found.text.as_deref(), found.token), (Some("web-7 é"), added.token));
+    assert!(found.session.is_some() && !found.is_foreign);
+    assert!(found.time_left.is_none_or(|left| left <= session.proof().timeout));
+    assert_eq!(access.list("plain", Cursor::default()).await.unwrap().0, ["plain"]);
+    assert_eq!(remove(&*access, &found).await, 1);
+}
+
+async fn a_proof_counts_from_a_request(subject: &Subject, session: &dyn Session) {
+    session.heartbeat().await.unwrap();
+    // One heartbeat may prove only the one before it, so two are needed to move the proof past this moment.
+    let between = subject.now();
+    let mut caught = Vec::new();
+    for _ in 0..2 {
+        let held = subject.hold_replies();
+        let (answered, ()) = tokio::join!(session.heartbeat(), async {
+            held.caught().await;
+            caught.push(subject.now());
+            held.release().await;
+        });
+        answered.unwrap();
+    }
+    let since = session.proof().since();
+    assert!(since >= between, "heartbeats prove nothing");
+    let proven = caught[usize::from(!subject.proves_previous_heartbeat())];
+    assert!(
+        since <= proven,
+        "the proof counts from a reply: {since:?} is after {proven:?}"
+    );
+}
+
+async fn settling_ends_unanswered_commits(subject: &Subject) {
+    const LATE: &str = "unanswered";
+    let (session, name) = (subject.open().await, name("settled"));
+    add(&*session, &name, "a", Role::Mutex).await;
+    let held = subject.hold_commit(LATE);
+    tokio::select! {
+        biased;
+        answered = session.commit_one(adding(&name, LATE, Role::Mutex)) => panic!("{answered:?}"),
+        () = held.caught() => {}
+    }
+    held.allow_overtaking();
+    // The first calls may find their connection broken.
+    let mut tries = 0;
+    while let Err(error) = session.settle().await {
+        tries += 1;
+        assert!(error.is_transient() && tries < 5, "{error:?}");
+    }
+    held.release().await;
+    for _ in 0..20 {
+        if let Ok(snapshot) = session.read(&name).await {
+            assert_eq!(owners(&snapshot), ["a"], "a commit took effect after settle");
+        }
+    }
+    add(&*session, &name, "b", Role::Mutex).await;
+    assert_eq!(owners(&session.read(&name).await.unwrap()), ["a", "b"]);
+}
+
+async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Session) {
+    let (session, job) = (subject.open().await, name("job"));
+    let run = add(&*session, &job, "a", Role::Job).await;
+    assert!(session.add_cooldown(&run, HOUR).await.unwrap());
+    let gone = add(&*session, &name("gone"), "b", Role::Job).await;
+    remove(other, &gone).await;
+    assert!(!session.add_cooldown(&gone, HOUR).await.unwrap());
+    for (text, is_record_ephemeral) in [("lasting", false), ("ephemeral", true)] {
+        let change = NameChange {
+            if_record: Some(None),
+            record: Some(Some("latch count=1".to_owned())),
+            is_record_ephemeral,
+            ..NameChange::of(&name(text))
+        };
+        assert!(session.commit_one(change).await.unwrap().record.is_some());
+    }
+    for (_, entry) in session.entries().await.unwrap() {
+        assert!(entry.key == run.key || entry.key == gone.key, "{entry:?}");
+    }
+
+    assert!(!session.proof().is_gone());
+    session.close().await.unwrap();
+    let left = other.read(&job).await.unwrap().entries;
+    let [cooldown] = &left[..] else {
+        panic!("an entry outlived its session: {left:?}");
+    };
+    assert_eq!(
+        (cooldown.role, cooldown.position, &cooldown.owner),
+        (Role::Cooldown, run.position, &run.owner)
+    );
+    assert!(cooldown.time_left.is_some_and(|left| left > HOUR / 2));
+    assert!(other.read(&name("lasting")).await.unwrap().record.is_some());
+    assert_eq!(other.read(&name("ephemeral")).await.unwrap().record, None);
+    assert!(session.commit_one(adding(&job, "c", Role::Job)).await.is_err());
+    assert!(session.heartbeat().await.is_err() && session.proof().is_gone());
+    assert_eq!(remove(other, cooldown).await, 1);
+    assert!(other.read(&job).await.unwrap().entries.is_empty());
+}
