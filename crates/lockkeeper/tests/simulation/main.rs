@@ -5,6 +5,7 @@ extern crate lockkeeper_testkit;
 
 mod fixture;
 mod network;
+mod redis;
 mod session;
 
 use lockkeeper_testkit::lanes::main;

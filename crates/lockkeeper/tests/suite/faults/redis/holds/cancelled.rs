@@ -1,15 +1,14 @@
-//! Futures dropped at every await point leave nothing behind, and the lock is available at once.
+//! Futures dropped at every await point of the driver leave nothing behind, and the lock is available at once.
 
-use std::pin::pin;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkeeper::{Keeper, Layout, Lease, Mutex};
-use lockkeeper_testkit::proxy::Request;
-use lockkeeper_testkit::{Matcher, wait_until};
+use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
 
-use crate::fixture::scripts::{is_acquire, is_release, is_renewal};
+use crate::fixture::bed::locking;
+use crate::fixture::scripts::acquires;
 use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
 
 /// The calls that can be dropped.
@@ -54,7 +53,8 @@ async fn dropped_after<F: Future>(times: u32, future: F) -> Option<F::Output> {
             }
         }
     });
-    tokio::time::timeout(ms(60), polled).await.unwrap_or(None)
+    // untimed: the limit only chooses the point at which the future is dropped, and any point is right.
+    tokio::time::timeout(ms(30), polled).await.unwrap_or(None)
 }
 
 async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
@@ -68,10 +68,7 @@ async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
         Call::Extend => {
             let guard = soon("the lock", mutex.lock()).await.unwrap();
             drop(dropped_after(times, guard.extend(Duration::from_secs(40))).await);
-            assert!(
-                guard.remaining() > Duration::from_secs(20),
-                "the hold itself is untouched"
-            );
+            assert!(guard.remaining() > SOON, "the hold itself is untouched");
         }
         Call::Run => {
             let work = mutex.run(async |_| {
@@ -102,18 +99,11 @@ async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
     }
 }
 
-/// Asserts a quick acquire. With a 30 s lease, that proves a release.
+/// Asserts an acquire within half of the default lease, which proves a release.
 async fn had_quickly(other: &Mutex, what: &dyn std::fmt::Debug) {
-    let started = Instant::now();
-    let guard = soon("the lock", other.lock())
-        .await
-        .unwrap_or_else(|error| panic!("{what:?}: {error}"));
-    assert!(
-        started.elapsed() < Duration::from_secs(5),
-        "{what:?}: {:?}",
-        started.elapsed()
-    );
-    guard.unlock().await.unwrap();
+    let what = format!("{what:?}");
+    let guard = soon(&what, other.lock()).await;
+    guard.expect(&what).unlock().await.unwrap();
 }
 
 async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
@@ -127,20 +117,20 @@ async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
     }
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_call_dropped_at_any_point_leaves_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.far_keeper(ms(1000)).await;
+#[test(multi_thread, wire)]
+async fn a_call_dropped_at_any_point_leaves_nothing() {
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
     let other = bed.direct().await;
     drop_everywhere(&bed.mutex(&keeper, "dropped"), &bed.mutex(&other, "dropped")).await;
     bed.nothing_left().await;
 }
 
-#[test(wire)]
+#[test(paused)]
 async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    for layout in [Layout::Redisson, Layout::Plain] {
+    for layout in LAYOUTS {
         drop_everywhere(
             &keeper.mutex("dropped").layout(layout),
             &other.mutex("dropped").layout(layout),
@@ -150,125 +140,44 @@ async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
     }
 }
 
-type Belongs = fn(&Request) -> bool;
-
-/// The calls that send a request, each with a predicate that recognises it.
-const SENDING: [(Call, Belongs); 5] = [
-    (Call::Lock, is_acquire),
-    (Call::TryLock, is_acquire),
-    (Call::Run, is_acquire),
-    (Call::Unlock, is_release),
-    (Call::Extend, is_renewal),
-];
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Held {
-    Request,
-    Reply,
-}
-
-/// Drops each call while the proxy holds its first request or the reply.
-async fn drop_while_held(bed: &Bed, held: Held) {
-    let limit = ms(700);
-    let other = bed.mutex(&bed.direct().await, "held");
-    for (call, belongs) in SENDING {
-        let keeper = bed.far_keeper(limit).await;
-        let mutex = bed.mutex(&keeper, "held");
-        // Load the scripts, so that the rule matches the intended request.
-        had_quickly(&mutex, &call).await;
-        let guard = match call {
-            Call::Unlock | Call::Extend => Some(mutex.lock().await.unwrap()),
-            _ => None,
-        };
-        let faults = bed.proxy().on(Matcher::scripts().when(belongs)).nth(1);
-        let rule = match held {
-            Held::Request => faults.hold_requests(),
-            Held::Reply => faults.hold_replies(),
-        };
-        let work = async {
-            match call {
-                Call::TryLock => drop(mutex.try_lock().await),
-                Call::Run => drop(mutex.run(async |_| ()).await),
-                Call::Unlock => drop(guard.unwrap().unlock().await),
-                Call::Extend => {
-                    let guard = guard.unwrap();
-                    let _ = guard.extend(Duration::from_secs(40)).await;
-                }
-                _ => drop(mutex.lock().await),
-            }
-        };
-        {
-            let mut work = pin!(work);
-            tokio::select! {
-                () = &mut work => panic!("{call:?} ended without its answer"),
-                () = rule.fired() => {}
-            }
-        }
-        // The call is dropped, but its request is still in flight.
-        had_quickly(&other, &(call, held)).await;
-        rule.release();
-        had_quickly(&other, &(call, held)).await;
-        had_quickly(&mutex, &(call, held)).await;
-        // The delayed request may still have run. The clean-up must undo it.
-        tokio::time::sleep(limit).await;
-        bed.nothing_left().await;
-        assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
-    }
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_call_dropped_before_its_held_reply_leaves_nothing(layout: Layout) {
-    drop_while_held(&Bed::new(layout), Held::Reply).await;
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
-    drop_while_held(&Bed::new(layout), Held::Request).await;
-}
-
-/// The waiter is dropped while the proxy holds its acquire request or the reply.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
-    let other = bed.mutex(&bed.direct().await, "granted");
-    for held in [Held::Request, Held::Reply] {
-        let keeper = bed.far_keeper(ms(700)).await;
+/// The revocation does not wait behind the request that it undoes. A waiter's needs a hedged connection for that.
+#[test(multi_thread, wire)]
+async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
+    let bed = Bed::new(Layout::Redisson);
+    let other = bed.direct().await.mutex("stuck");
+    for is_waiter in [false, true] {
+        let keeper = bed.behind_proxy().await;
         // A fixed lease makes the waiter send a request even after a remote hand-off.
-        let lease = Lease::fixed(Duration::from_secs(30));
-        let mutex = bed.mutex(&keeper, "granted").lease(lease);
-        had_quickly(&mutex, &held).await;
-        let guard = soon("the lock", other.lock()).await.unwrap();
-        let waiter = mutex.clone();
-        let waiting = spawn(async move { waiter.lock().await });
-        wait_until("a subscriber", SOON, async || {
-            !bed.server().pubsub_channels().await.is_empty()
-        })
-        .await;
-        let faults = bed.proxy().on(Matcher::command("EVALSHA").when(is_acquire)).nth(1);
-        let rule = match held {
-            Held::Request => faults.hold_requests(),
-            Held::Reply => faults.hold_replies(),
+        let mutex = keeper.mutex("stuck").lease(Lease::fixed(Duration::from_secs(3600)));
+        let hold_a_reply = || bed.proxy().on(acquires("stuck")).nth(1).hold_replies();
+        let (stuck, caller) = if is_waiter {
+            let guard = other.lock().await.unwrap();
+            let caller = locking(&mutex);
+            bed.somebody_listens("stuck").await;
+            let stuck = hold_a_reply();
+            guard.unlock().await.unwrap();
+            (stuck, caller)
+        } else {
+            (hold_a_reply(), locking(&mutex))
         };
-        guard.unlock().await.unwrap();
-        rule.fired().await;
-        waiting.abort();
-        assert!(waiting.await.unwrap_err().is_cancelled());
-        // The grant is released although the keeper's connection is stuck.
-        had_quickly(&other, &held).await;
-        rule.release();
-        had_quickly(&mutex, &held).await;
+        stuck.fired().await;
+        caller.abort();
+        drop(caller.await);
+        had_quickly(&other, &is_waiter).await;
+        stuck.release();
+        had_quickly(&mutex, &is_waiter).await;
         bed.nothing_left().await;
         assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
     }
 }
 
-/// Callers of two keepers contend for a few names and are cancelled at random points.
-#[test(multi_thread, wire = LAYOUTS)]
+/// Callers of two keepers contend for a few names and are cancelled at random points. Each layout batches in its own way.
+#[test(multi_thread, stores = LAYOUTS)]
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let bed = Bed::new(layout);
-    let keepers = [bed.far_keeper(ms(1000)).await, bed.direct().await];
+    let keepers = [bed.behind_proxy().await, bed.direct().await];
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         let mut random = fastrand::Rng::with_seed(seed ^ task);
@@ -305,9 +214,9 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
 }
 
 /// Outside tokio, a request is sent by the keeper's thread, which may still wait for a connection when the call ends.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_call_dropped_outside_tokio_is_not_sent_later(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(multi_thread, wire)]
+async fn a_call_dropped_outside_tokio_is_not_sent_later() {
+    let bed = Bed::new(Layout::Redisson);
     let handshake = bed.proxy().on(Matcher::command("HELLO")).hold_requests();
     let keeper = Keeper::connect_lazy(&format!("{}?connect-limit=30s", bed.url())).unwrap();
     // Enough names for a batch.
@@ -315,10 +224,61 @@ async fn a_call_dropped_outside_tokio_is_not_sent_later(layout: Layout) {
     let cancelling = move || mutexes.iter().all(|mutex| mutex.lock().now_or_never().is_none());
     assert!(std::thread::spawn(cancelling).join().unwrap());
     handshake.release();
-    handshake.remove();
     let later = bed.mutex(&keeper, "later");
     let later = std::thread::spawn(move || drop(later.blocking_lock().unwrap()));
     wait_until("a later call", SOON, async || later.is_finished()).await;
     later.join().unwrap();
     bed.nothing_left().await;
+}
+
+/// `lost()` never completes for a released guard. It must not keep the keeper's connections and thread alive.
+#[test(wire)]
+async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let guard = keeper.mutex("watched").lock().await.unwrap();
+    let watching = spawn(guard.lost());
+    guard.unlock().await.unwrap();
+    drop(keeper);
+    wait_until("no connection of the keeper's", SOON, async || {
+        let names: Vec<_> = server
+            .client_list()
+            .await
+            .iter()
+            .map(|client| client.name().to_owned())
+            .collect();
+        let left = names.iter().filter(|name| name.contains("lockkeeper")).count();
+        if left == 0 { Ok(()) } else { Err(names) }
+    })
+    .await;
+    assert!(!watching.is_finished());
+    watching.abort();
+}
+
+/// Waiters that were cancelled at any point leave no thread, no connection and no subscription behind.
+#[test(wire)]
+async fn a_keeper_ends_after_its_waiters_were_cancelled() {
+    let server = RedisServer::start();
+    let other = Keeper::connect(&server.url()).await.unwrap();
+    let held = other.mutex("seat").lock().await.unwrap();
+    let before = server.client_list().await.len();
+    // The waiters are cancelled before their first request, and during each of the next ones.
+    for requests in 0..3 {
+        let keeper = Keeper::connect(&server.url()).await.unwrap();
+        let sent = keeper.round_trips();
+        let waiting: Vec<_> = (0..5).map(|_| locking(&keeper.mutex("seat"))).collect();
+        wait_until("the requests", SOON, async || keeper.round_trips() >= sent + requests).await;
+        drop(keeper);
+        waiting.iter().for_each(tokio::task::JoinHandle::abort);
+    }
+    wait_until("the other keeper's connections alone", SOON, async || {
+        let (clients, channels) = (server.client_list().await.len(), server.pubsub_channels().await);
+        if clients <= before && channels.is_empty() {
+            Ok(())
+        } else {
+            Err((clients, channels))
+        }
+    })
+    .await;
+    held.unlock().await.unwrap();
 }

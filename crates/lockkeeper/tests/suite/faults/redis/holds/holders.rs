@@ -83,6 +83,7 @@ async fn every_kind_of_hold_names_its_process() {
         assert_eq!(found.candidate, candidate);
         let age = found.holders[0].held_for;
         assert_eq!(age.is_none(), matches!(name, "read" | "permit"), "{name}");
+        // untimed: a stall raises this bound as much as the age.
         assert!(age <= Some(started.elapsed()), "{name}: {age:?}");
         is_described(&server.url(), name, ", connected").await;
     }
@@ -92,7 +93,7 @@ async fn every_kind_of_hold_names_its_process() {
     .await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
     let server = RedisServer::start();
     execute(
@@ -140,7 +141,7 @@ async fn foreign_holders_and_hostile_records_are_harmless() {
     assert_eq!(seen(&server.url(), "dead").await.process, None);
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn absence_from_a_quorum_needs_a_reply_from_every_node() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let hosts = servers.each_ref().map(|server| server.address().to_string());
@@ -155,7 +156,7 @@ async fn absence_from_a_quorum_needs_a_reply_from_every_node() {
     assert_eq!(seen(&url, "dead").await.process.unwrap().connected, None);
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn holders_are_named_on_every_shard_of_a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();

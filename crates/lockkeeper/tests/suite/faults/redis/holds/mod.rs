@@ -1,14 +1,7 @@
-//! The life of a hold on one server: hand-off, renewal, loss, cancelling and dropping.
+//! The life of a hold, as far as it needs a real server. The simulation has the rest, in virtual time.
 
-mod abandoned;
 mod cancelled;
-mod clocks;
 mod holders;
-mod late_grants;
-mod local_handoff;
-mod ownership;
+mod real_time;
 mod remote_handoff;
-mod renewal;
-mod renewal_batches;
-mod stalled;
-mod wake_ups;
+mod threads;

@@ -1,90 +1,52 @@
-//! Guards dropped without `unlock`: by an early return, a panic, an abort, a runtime shutdown, or on unusual threads.
+//! Guards and calls on unusual threads, and at the end of their runtime.
 
 use std::cell::RefCell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper::{Keeper, Layout, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{RedisServer, assert_invalid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, LAYOUTS, soon, spawn};
+use crate::fixture::{Bed, PATIENCE, SOON, soon, spawn};
 
-/// Asserts a quick acquire. With a 30 s lease, that proves a release.
+/// Asserts an acquire within half of the default lease, which proves a release.
 async fn is_free_soon(other: &Mutex, what: &str) {
-    let started = Instant::now();
-    let guard = soon(what, other.lock())
+    let guard = soon(what, other.lock()).await;
+    guard.expect(what).unlock().await.unwrap();
+}
+
+/// From redisson/redisson#4467.
+#[test(multi_thread, wire)]
+async fn a_guard_is_given_up_in_another_thread() {
+    let bed = Bed::new(Layout::Redisson);
+    let (keeper, other) = (bed.direct().await, bed.direct().await);
+    let (mutex, other) = (bed.mutex(&keeper, "moved"), bed.mutex(&other, "moved"));
+
+    // Unlocked on a runtime of its own in another thread.
+    let guard = mutex.lock().await.unwrap();
+    let unlocked = std::thread::spawn(move || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(guard.unlock())
+    });
+    let unlocked = tokio::task::spawn_blocking(move || unlocked.join().unwrap())
         .await
-        .unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert!(
-        started.elapsed() < Duration::from_secs(10),
-        "{what}: {:?}",
-        started.elapsed()
-    );
-    guard.unlock().await.unwrap();
-}
+        .unwrap();
+    assert_eq!(unlocked, Ok(Unlocked::Freed));
+    drop(soon("the lock unlocked elsewhere", other.lock()).await.unwrap());
 
-/// From hexcowboy/rslock#30.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.direct().await;
-    let other = bed.direct().await;
-    ends_early(&bed.mutex(&keeper, "early"), &bed.mutex(&other, "early")).await;
-    bed.nothing_left().await;
-}
+    // Dropped in a plain thread.
+    let guard = soon("the lock", mutex.lock()).await.unwrap();
+    std::thread::spawn(move || drop(guard)).join().unwrap();
+    drop(soon("the lock dropped elsewhere", other.lock()).await.unwrap());
 
-/// From hexcowboy/rslock#30.
-#[test(wire)]
-async fn a_task_that_ends_early_frees_the_embedded_lock() {
-    let keeper = Keeper::embedded();
-    let other = keeper.embedded_peer().unwrap();
-    ends_early(&keeper.mutex("early"), &other.mutex("early")).await;
-}
-
-async fn ends_early(mutex: &Mutex, other: &Mutex) {
-    async fn returns_early(mutex: Mutex) -> Result<(), std::num::ParseIntError> {
-        let _guard = mutex.lock().await.unwrap();
-        "not a number".parse::<u8>()?;
-        std::future::pending().await
-    }
-    assert!(returns_early(mutex.clone()).await.is_err());
-    is_free_soon(other, "after an early return").await;
-
-    let holder = mutex.clone();
-    let panicking = spawn(async move {
-        let _guard = holder.lock().await.unwrap();
-        panic!("on purpose: the holder of a lock panics");
+    // Acquired by one task, extended and released by another.
+    let guard = soon("the lock", mutex.lock()).await.unwrap();
+    let unlocked = spawn(async move {
+        guard.extend(Duration::from_secs(40)).await.unwrap();
+        guard.unlock().await
     });
-    assert!(panicking.await.unwrap_err().is_panic());
-    is_free_soon(other, "after a panic").await;
-
-    let (holds, is_held) = oneshot::channel();
-    let holder = mutex.clone();
-    let aborted = spawn(async move {
-        let _guard = holder.lock().await.unwrap();
-        holds.send(()).unwrap();
-        std::future::pending::<()>().await;
-    });
-    is_held.await.unwrap();
-    aborted.abort();
-    assert!(aborted.await.unwrap_err().is_cancelled());
-    is_free_soon(other, "after an abort").await;
-
-    // The same for work that runs under the lock.
-    let (holds, is_held) = oneshot::channel();
-    let holder = mutex.clone();
-    let aborted = spawn(async move {
-        let ran = holder.run(|_| async move {
-            holds.send(()).unwrap();
-            std::future::pending::<()>().await;
-        });
-        ran.await.map(drop)
-    });
-    is_held.await.unwrap();
-    aborted.abort();
-    assert!(aborted.await.unwrap_err().is_cancelled());
-    is_free_soon(other, "after aborted work").await;
+    assert_eq!(soon("the other task", unlocked).await.unwrap(), Ok(Unlocked::Freed));
 }
 
 fn runtime() -> Runtime {
@@ -103,7 +65,8 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
         ("dropped", |runtime| drop(runtime)),
         ("shut down in the background", Runtime::shutdown_background),
         ("shut down with a limit", |runtime| {
-            runtime.shutdown_timeout(Duration::from_secs(5));
+            // A shutdown that hangs until this limit meets the watchdog.
+            runtime.shutdown_timeout(PATIENCE * 2);
         }),
     ]
 }
@@ -112,28 +75,20 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
 #[test(wire)]
 fn the_end_of_a_runtime_frees_without_panic_or_hang() {
     let server = RedisServer::start();
-    for layout in [Layout::Redisson, Layout::Plain] {
-        let other = Keeper::blocking_connect(&server.url()).unwrap();
-        let other = other.mutex("runtime").layout(layout).wait(Duration::from_secs(10));
-        for (how, end) in ends_of_runtimes() {
-            let ending = runtime();
-            let guard_of_task = ending.block_on(hold_in_a_task(&server.url(), layout));
-            let started = Instant::now();
-            end(ending);
-            assert!(
-                started.elapsed() < Duration::from_secs(8),
-                "{how}: {:?}",
-                started.elapsed()
-            );
-            let guard = other.blocking_lock().unwrap_or_else(|error| panic!("{how}: {error}"));
-            assert_eq!(guard.unlock(), Ok(Unlocked::Freed), "{how}");
-            drop(guard_of_task);
-        }
+    let other = Keeper::blocking_connect(&server.url()).unwrap();
+    let other = other.mutex("runtime").wait(SOON);
+    for (how, end) in ends_of_runtimes() {
+        let ending = runtime();
+        let guard_of_task = ending.block_on(hold_in_a_task(&server.url()));
+        end(ending);
+        let guard = other.blocking_lock().expect(how);
+        assert_eq!(guard.unlock(), Ok(Unlocked::Freed), "{how}");
+        drop(guard_of_task);
     }
 }
 
-async fn hold_in_a_task(url: &str, layout: Layout) -> tokio::task::JoinHandle<()> {
-    let mutex = Keeper::connect(url).await.unwrap().mutex("runtime").layout(layout);
+async fn hold_in_a_task(url: &str) -> tokio::task::JoinHandle<()> {
+    let mutex = Keeper::connect(url).await.unwrap().mutex("runtime");
     let (holds, is_held) = oneshot::channel();
     let task = spawn(async move {
         let _guard = mutex.lock().await.unwrap();
@@ -145,7 +100,7 @@ async fn hold_in_a_task(url: &str, layout: Layout) -> tokio::task::JoinHandle<()
 }
 
 /// From hexcowboy/rslock#30.
-#[test(wire)]
+#[test]
 fn the_end_of_a_runtime_frees_the_embedded_lock() {
     for (how, end) in ends_of_runtimes() {
         let ending = runtime();
@@ -166,9 +121,9 @@ thread_local! {
 
 static OF_THE_PROCESS: std::sync::Mutex<Option<MutexGuard>> = std::sync::Mutex::new(None);
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(multi_thread, wire)]
+async fn a_guard_may_be_dropped_in_any_thread() {
+    let bed = Bed::new(Layout::Redisson);
     let redis = bed.direct().await;
     let redis_peer = bed.direct().await;
     let embedded = Keeper::embedded();
@@ -224,11 +179,11 @@ async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
     bed.nothing_left().await;
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(multi_thread, wire)]
+async fn blocking_calls_in_async_code_are_refused() {
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
-    let mutex = keeper.mutex("blocking").layout(layout);
+    let mutex = keeper.mutex("blocking");
     let sent = keeper.round_trips();
     assert_invalid(mutex.blocking_lock(), "blocking inside async code");
     assert_invalid(mutex.blocking_try_lock(), "blocking inside async code");

@@ -1,0 +1,147 @@
+//! A call that is dropped while a message is on its way leaves nothing behind, and the lock is available at once.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{Matcher, Rule};
+use lockkeeper::{Layout, Lease, Mutex};
+use tokio::time::{sleep, timeout};
+
+use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, releases, renewals, secs, timed};
+
+const NAME: &str = "held";
+const RESPONSE_LIMIT: Duration = ms(700);
+
+#[derive(Clone, Copy, Debug)]
+enum Held {
+    Request,
+    Reply,
+}
+
+impl Held {
+    fn first_of(self, client: &Client, calls: Matcher) -> Rule {
+        let faults = client.link.on(calls).nth(1);
+        match self {
+            Self::Request => faults.hold_requests(),
+            Self::Reply => faults.hold_replies(),
+        }
+    }
+}
+
+/// Asserts that the first attempt gets the lock, once a release has had its round trip.
+async fn is_free(mutex: &Mutex, what: &dyn std::fmt::Debug) {
+    sleep(ROUND_TRIP).await;
+    let guard = mutex
+        .try_lock()
+        .await
+        .unwrap_or_else(|error| panic!("{what:?}: {error}"));
+    guard.unlock().await.unwrap();
+}
+
+/// The calls that send a request.
+#[derive(Clone, Copy, Debug)]
+enum Sending {
+    Lock,
+    TryLock,
+    Run,
+    Unlock,
+    Extend,
+}
+
+/// Drops each call while the network holds its first request or the reply.
+async fn drop_while_held(layout: Layout, held: Held) {
+    use Sending::{Extend, Lock, Run, TryLock, Unlock};
+    let bed = Bed::new(layout);
+    let other = bed.client().mutex(NAME);
+    for call in [Lock, TryLock, Run, Unlock, Extend] {
+        let client = bed.client_within(RESPONSE_LIMIT);
+        let mutex = client.mutex(NAME);
+        let (guard, request) = match call {
+            Unlock => (mutex.lock().await.ok(), releases(NAME)),
+            Extend => (mutex.lock().await.ok(), renewals(NAME)),
+            Lock | TryLock | Run => (None, acquires(NAME)),
+        };
+        let rule = held.first_of(&client, request);
+        let work = async {
+            match call {
+                Lock => drop(mutex.lock().await),
+                TryLock => drop(mutex.try_lock().await),
+                Run => drop(mutex.run(async |_| ()).await),
+                Unlock => drop(guard.unwrap().unlock().await),
+                Extend => drop(guard.unwrap().extend(secs(40)).await),
+            }
+        };
+        tokio::select! {
+            biased;
+            () = work => panic!("{call:?} ended without its answer"),
+            () = rule.fired() => {}
+        }
+        // The call is dropped, but its request is still in flight.
+        is_free(&other, &call).await;
+        rule.release();
+        // The delayed request may still run. The next repeat of the release undoes it.
+        sleep(ms(10)).await;
+        is_free(&other, &call).await;
+        is_free(&mutex, &call).await;
+        sleep(RESPONSE_LIMIT).await;
+        bed.nothing_left().await;
+        let (report, took) = timed(client.close()).await;
+        assert_eq!((report.unconfirmed, took), (vec![], Duration::ZERO), "{call:?}");
+    }
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_call_dropped_before_its_held_reply_leaves_nothing(layout: Layout) {
+    drop_while_held(layout, Held::Reply).await;
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
+    drop_while_held(layout, Held::Request).await;
+}
+
+/// The waiter is dropped while the network holds its acquire request or the reply.
+#[test(paused, model = LAYOUTS)]
+async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
+    let bed = Bed::new(layout);
+    let other = bed.client().mutex(NAME);
+    for held in [Held::Request, Held::Reply] {
+        let client = bed.client_within(RESPONSE_LIMIT);
+        // A fixed lease makes the waiter send a request even after a remote hand-off.
+        let mutex = client.mutex(NAME).lease(Lease::fixed(secs(30)));
+        let guard = other.lock().await.unwrap();
+        let waiting = locking(&mutex);
+        bed.somebody_listens(NAME).await;
+        let rule = held.first_of(&client, acquires(NAME));
+        guard.unlock().await.unwrap();
+        rule.fired().await;
+        waiting.abort();
+        assert!(waiting.await.unwrap_err().is_cancelled());
+        is_free(&other, &held).await;
+        rule.release();
+        sleep(ms(10)).await;
+        is_free(&mutex, &held).await;
+        bed.nothing_left().await;
+        assert_eq!(client.close().await.unconfirmed, [""; 0]);
+    }
+}
+
+/// The waiter is dropped in each millisecond of its refusal, its subscription, its second attempt and its grant.
+#[test(paused, model = LAYOUTS)]
+async fn a_waiter_dropped_at_any_time_leaves_nothing(layout: Layout) {
+    for (freed, dropped) in [0, 3, 5, 7]
+        .into_iter()
+        .flat_map(|freed| (0..12).map(move |dropped| (freed, dropped)))
+    {
+        let bed = Bed::new(layout);
+        let (mutex, other) = (bed.client().mutex(NAME), bed.client().mutex(NAME));
+        let guard = other.lock().await.unwrap();
+        let freeing = async {
+            sleep(ms(freed)).await;
+            guard.unlock().await.unwrap();
+        };
+        tokio::join!(biased; async { drop(timeout(ms(dropped), mutex.lock()).await) }, freeing);
+        bed.nothing_left().await;
+        is_free(&other, &(freed, dropped)).await;
+        is_free(&mutex, &(freed, dropped)).await;
+    }
+}

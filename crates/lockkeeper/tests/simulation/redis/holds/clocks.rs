@@ -1,0 +1,112 @@
+//! Only the holder's boot clock and the server's clock matter. The client's wall clock never does.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, SteeredClock, locking, ms, secs, spawn, timed};
+
+fn steered(bed: &Bed, clock: &SteeredClock) -> Client {
+    bed.client_from(Keeper::builder().clock(clock.clone()))
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
+    let bed = Bed::new(layout);
+    let clock = SteeredClock::running();
+    let client = steered(&bed, &clock);
+    let renewed = client.mutex("renewed").lock().await.unwrap();
+    let fixed = client.mutex("fixed").lease(Lease::fixed(secs(600)));
+    let fixed = fixed.lock().await.unwrap();
+    let running = client.mutex("running");
+    let work = spawn(async move { running.run(|_| std::future::pending::<()>()).await });
+    let lost = [spawn(renewed.lost()), spawn(fixed.lost())];
+    sleep(ms(100)).await;
+
+    // Simulate a suspend: the boot clock advances an hour, but the monotonic clock and the timers do not.
+    clock.put_forward(secs(3600));
+    let woken = Instant::now();
+    for guard in [&renewed, &fixed] {
+        assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
+        assert_eq!(guard.remaining(), Duration::ZERO);
+    }
+    for lost in lost {
+        assert_eq!(timed(lost).await.0.unwrap(), LossReason::DeadlinePassed);
+    }
+    assert_eq!(woken.elapsed(), Duration::ZERO, "the look at a guard reports its loss");
+    assert_eq!(
+        timed(work).await.0.unwrap(),
+        Err(Error::Lost(LossReason::DeadlinePassed))
+    );
+    assert_eq!(woken.elapsed(), ms(900) - ROUND_TRIP, "the clock is read once a second");
+    assert_eq!(renewed.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+    drop(fixed);
+    bed.nothing_left().await;
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
+    let bed = Bed::new(layout);
+    let clock = SteeredClock::running();
+    let mutex = steered(&bed, &clock).mutex("restored");
+    let guard = mutex.lease(Lease::renewed(ms(900))).lock().await.unwrap();
+    // Simulate a VM snapshot: the client's clock stops while the server's continues.
+    clock.stop();
+    let next = timed(bed.client().mutex("restored").lock()).await.0.unwrap();
+    assert_eq!(guard.state(), HoldState::Held, "only the token protects here");
+    assert!(next.token() > guard.token());
+    clock.go_on();
+    assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, ms(300)));
+    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    sleep(ROUND_TRIP).await;
+    assert_eq!(next.state(), HoldState::Held, "the other's hold is left alone");
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
+    let bed = Bed::new(layout);
+    // Any latency would only make the key outlast the deadline by more.
+    bed.network.set_latency(Duration::ZERO);
+    // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
+    for (pace, margin) in [(980_000, None), (990_000, Some(Duration::ZERO))] {
+        let client = steered(&bed, &SteeredClock::with_pace(pace));
+        for lease in [ms(100), secs(1), secs(9)] {
+            let mut mutex = client.mutex("drift").lease(Lease::fixed(lease));
+            if let Some(margin) = margin {
+                mutex = mutex.margin(margin);
+            }
+            let guard = mutex.lock().await.unwrap();
+            sleep(lease - ms(1)).await;
+            assert_eq!(bed.server().ttl("drift"), Some(ms(1)));
+            let lost = HoldState::Lost(LossReason::DeadlinePassed);
+            assert_eq!(guard.state(), lost, "{lease:?} at {pace}");
+            sleep(ms(1)).await;
+        }
+    }
+}
+
+/// From lukas-krecan/ShedLock#231.
+#[test(paused, model = LAYOUTS)]
+async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
+    let bed = Bed::new(layout);
+    let late = SteeredClock::running();
+    late.put_forward(secs(180));
+    let first = bed.client().mutex("hours").lease(Lease::renewed(secs(120)));
+    let guard = first.lock().await.unwrap();
+    let second = steered(&bed, &late).mutex("hours");
+    for hours in [0, 1, 24] {
+        late.put_forward(secs(hours * 3600));
+        assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
+        let (refused, took) = timed(second.clone().wait(ms(50)).lock()).await;
+        assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+        assert_eq!(took, ms(50));
+    }
+    assert_eq!(guard.state(), HoldState::Held);
+    let waiting = locking(&second);
+    sleep(ms(20)).await;
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    let (next, _) = timed(waiting).await.0.unwrap().unwrap();
+    assert_eq!(next.state(), HoldState::Held);
+}

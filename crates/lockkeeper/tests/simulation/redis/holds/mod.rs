@@ -1,0 +1,21 @@
+//! The life of a hold on one server: hand-off, renewal, loss, cancelling and dropping.
+
+mod cancelled;
+mod clocks;
+mod late_grants;
+mod local_handoff;
+mod ownership;
+mod remote_handoff;
+mod renewal;
+mod renewal_batches;
+mod stalled;
+mod wake_ups;
+
+use std::time::Duration;
+
+use crate::fixture::{ms, secs};
+
+/// How long a holder relies on a lease: without the drift allowance and the default margin.
+fn trusted(lease: Duration) -> Duration {
+    lease - lease / 100 - ms(2) - (lease / 10).clamp(ms(20), secs(1))
+}

@@ -1,0 +1,259 @@
+//! Remote hand-off of a mutex when hand-off messages are lost, late or have no receiver.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::trusted;
+use crate::fixture::{Bed, Client, ROUND_TRIP, acquires, locking, ms, secs, spawn, timed};
+
+const NAME: &str = "baton";
+
+/// The waiters' lease. A lock handed to a silent waiter is reserved for a third of it, plus the margin and the time for
+/// one renewal.
+const LEASE: Duration = secs(6);
+const RESERVATION: Duration = ms(2_762);
+
+type Waiter = JoinHandle<Result<(MutexGuard, Instant), Error>>;
+
+fn queue_length(bed: &Bed) -> usize {
+    bed.server().members(&format!("lockkeeper_queue:{{{NAME}}}")).len()
+}
+
+/// Starts a waiter, which is queued after a refusal, a subscription and a second refusal.
+async fn enqueue(bed: &Bed, mutex: &Mutex) -> Waiter {
+    let (ahead, waiter) = (queue_length(bed), locking(mutex));
+    sleep(ROUND_TRIP * 4).await;
+    assert_eq!(queue_length(bed), ahead + 1);
+    waiter
+}
+
+async fn held() -> (Bed, MutexGuard) {
+    let bed = Bed::new(Layout::Redisson);
+    let guard = bed.client().mutex(NAME).lock().await.unwrap();
+    (bed, guard)
+}
+
+/// Unlocks, and returns the waiter's guard and how long after the start of the unlock it came.
+async fn pass(guard: MutexGuard, waiter: Waiter) -> (MutexGuard, Duration) {
+    let (freed, token) = (Instant::now(), guard.token());
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    let (next, got) = timed(waiter).await.0.unwrap().unwrap();
+    assert!(next.token() > token);
+    (next, got - freed)
+}
+
+/// Twenty processes get the lock in arrival order. Each hand-off runs only the release script.
+#[test(paused)]
+async fn a_release_is_the_only_script_of_a_turn() {
+    const PROCESSES: usize = 20;
+    let (bed, mut guard) = held().await;
+    let mut waiters = Vec::new();
+    for _ in 0..PROCESSES {
+        waiters.push(enqueue(&bed, &bed.client().mutex(NAME)).await);
+    }
+    bed.network.clear_log();
+    for waiter in waiters {
+        let (next, took) = pass(guard, waiter).await;
+        assert_eq!(took, ROUND_TRIP);
+        guard = next;
+    }
+    guard.unlock().await.unwrap();
+    let kinds = Vec::from_iter(bed.network.calls(&Matcher::requests()).iter().map(|call| call.kind));
+    assert_eq!(kinds, [CallKind::Release; PROCESSES + 1]);
+    bed.nothing_left().await;
+}
+
+/// A hand-off grants a short lease at first. The first renewal extends it to the full lease.
+#[test(paused)]
+async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
+    // A fixed lease is never renewed, so it must be complete from the start.
+    for (lease, whole_after) in [(Lease::renewed(secs(30)), ms(22)), (Lease::fixed(secs(20)), ms(0))] {
+        let (bed, guard) = held().await;
+        let waiter = enqueue(&bed, &bed.client().mutex(NAME).lease(lease)).await;
+        let (guard, _) = pass(guard, waiter).await;
+        assert_eq!(guard.remaining() < lease.duration() / 2, lease.is_renewed());
+        sleep(whole_after + ms(1)).await;
+        assert_eq!(guard.remaining(), trusted(lease.duration()) - ROUND_TRIP - ms(1));
+        assert_eq!(bed.server().ttl(NAME), Some(lease.duration() - ROUND_TRIP));
+        guard.unlock().await.unwrap();
+        bed.nothing_left().await;
+    }
+}
+
+/// The release script skips a disconnected waiter, so it causes no delay.
+#[test(paused)]
+async fn a_dead_waiter_costs_nothing() {
+    let (bed, guard) = held().await;
+    let (dead, last) = (bed.client(), bed.client());
+    let _buried = enqueue(&bed, &dead.mutex(NAME)).await;
+    let waiter = enqueue(&bed, &last.mutex(NAME)).await;
+    dead.link.crash();
+    sleep(ROUND_TRIP).await;
+    let listed = last.inspect(NAME).await.unwrap().waiting;
+    assert_eq!(listed.len(), 1, "a dead process is not shown as waiting: {listed:?}");
+    assert_eq!(pass(guard, waiter).await.1, ROUND_TRIP);
+}
+
+/// Each connected but unresponsive waiter delays the queue by a third of its lease.
+#[test(paused, model = [1_usize, 2])]
+async fn frozen_waiters_cost_a_third_of_their_lease_each(frozen: usize) {
+    let (bed, guard) = held().await;
+    let clients = Vec::from_iter((0..=frozen).map(|_| bed.client()));
+    let mut waiters = Vec::new();
+    for client in &clients {
+        waiters.push(enqueue(&bed, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await);
+    }
+    clients[..frozen].iter().for_each(|client| client.link.partition());
+    let (guard, took) = pass(guard, waiters.remove(frozen)).await;
+    // The live waiter acquires the expired lock at its next retry, whether or not it heads the queue.
+    assert!(took > RESERVATION, "{took:?}");
+    let most = RESERVATION * u32::try_from(frozen).unwrap() + ms(5);
+    assert!(took <= most, "{took:?}");
+    guard.unlock().await.unwrap();
+    let freed = Instant::now();
+    bed.network.heal_all();
+    // The frozen waiters never received a guard. Now they get the lock, in any order.
+    let turns = waiters.into_iter().map(async |waiter| waiter.await.unwrap().unwrap().1);
+    assert!(timed(join_all(turns)).await.0.iter().all(|got| *got >= freed));
+}
+
+/// Users choose a lease to survive pauses. That must hold right after a hand-off too.
+#[test(paused)]
+async fn a_pause_right_after_a_handoff_costs_no_lock() {
+    let (bed, guard) = held().await;
+    let (guard, _) = pass(guard, enqueue(&bed, &bed.client().mutex(NAME)).await).await;
+    bed.network.freeze(0);
+    sleep(secs(10)).await;
+    assert_eq!(guard.state(), HoldState::Doubtful, "after a third of the lease");
+    bed.network.thaw(0);
+    sleep(ms(100)).await;
+    assert_eq!(guard.state(), HoldState::Held);
+    assert!(guard.remaining() > secs(25), "{:?}", guard.remaining());
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// Order matters most when holds are long.
+#[test(paused)]
+async fn holds_of_more_than_a_second_are_handed_off_in_order() {
+    let (bed, mut guard) = held().await;
+    let mut waiters = Vec::new();
+    for _ in 0..4 {
+        waiters.push(enqueue(&bed, &bed.client().mutex(NAME)).await);
+    }
+    for waiter in waiters {
+        sleep(ms(1_100)).await;
+        let (next, took) = pass(guard, waiter).await;
+        assert_eq!(took, ROUND_TRIP);
+        guard = next;
+    }
+}
+
+/// Unlocks with a waiter that misses the hand-off message. Returns the owner id for which the lock is reserved.
+async fn miss_a_handoff(bed: &Bed, guard: MutexGuard, client: &Client) -> (Waiter, String) {
+    let waiter = enqueue(bed, &client.mutex(NAME)).await;
+    let lost = client.link.on(Matcher::signals()).black_hole();
+    guard.unlock().await.unwrap();
+    assert_eq!((lost.times_fired(), queue_length(bed)), (1, 0));
+    bed.network.clear_log();
+    (waiter, bed.server().holder(NAME).expect("it is kept for the next"))
+}
+
+/// The waiter's next poll has the same owner id, and gets the reserved lock.
+#[test(paused)]
+async fn a_lost_handoff_message_costs_one_retry() {
+    let (bed, guard) = held().await;
+    let client = bed.client();
+    let (waiter, reserved_for) = miss_a_handoff(&bed, guard, &client).await;
+    let (granted, took) = timed(waiter).await;
+    let (guard, _) = granted.unwrap().unwrap();
+    assert_eq!((guard.owner(), client.traffic(NAME)), (&*reserved_for, [1, 0, 0]));
+    assert!(
+        took <= ms(5_500),
+        "{took:?} is more than a poll interval with its jitter"
+    );
+    guard.unlock().await.unwrap();
+    bed.nothing_left().await;
+}
+
+/// A waiter without a subscription revokes its queue entry, which frees the reserved lock for its next attempt.
+#[test(paused)]
+async fn a_handoff_message_lost_with_its_connection_costs_two_round_trips() {
+    let (bed, guard) = held().await;
+    let client = bed.client();
+    let (waiter, reserved_for) = miss_a_handoff(&bed, guard, &client).await;
+    bed.server().drop_subscribers();
+    let (granted, took) = timed(waiter).await;
+    let (guard, _) = granted.unwrap().unwrap();
+    assert_eq!((took, client.traffic(NAME)), (ROUND_TRIP * 2, [2, 0, 1]));
+    assert_ne!(guard.owner(), reserved_for);
+    guard.unlock().await.unwrap();
+    bed.nothing_left().await;
+}
+
+/// A hand-off message that arrives after another client got the lock is ignored.
+#[test(paused)]
+async fn a_stale_handoff_message_is_ignored() {
+    let (bed, guard) = held().await;
+    let client = bed.client_from(Keeper::builder().recheck(ms(50)));
+    let waiter = enqueue(&bed, &client.mutex(NAME)).await;
+    let slow = client.link.on(Matcher::signals().containing("granted")).hold_replies();
+    guard.unlock().await.unwrap();
+    // An operator frees the lock, and another client acquires it at once.
+    bed.server().remove(NAME);
+    bed.server()
+        .set_field(NAME, "0a1b2c3d-0000-4000-8000-000000000000:7", "1");
+    bed.server().expire(NAME, Some(secs(60)));
+    bed.network.clear_log();
+    sleep(ms(60)).await;
+    assert_eq!((slow.times_fired(), client.traffic(NAME)), (1, [1, 0, 0]));
+    slow.release();
+    sleep(secs(1)).await;
+    assert!(!waiter.is_finished(), "a peer has it");
+    assert_eq!(bed.client().force_unlock(NAME).await, Ok(true));
+    let (guard, _) = timed(waiter).await.0.unwrap().unwrap();
+    guard.unlock().await.unwrap();
+}
+
+/// A request that arrives after its owner's release must leave no queue entry. Otherwise the lock would be handed to a
+/// waiter that is gone.
+#[test(paused)]
+async fn a_late_request_leaves_no_entry_in_the_queue() {
+    let (bed, guard) = held().await;
+    let client = bed.client();
+    // The request that makes the entry loses its connection, and stays in the network.
+    let slow = client.link.on(acquires(NAME)).nth(2).hold_requests();
+    client.link.on(acquires(NAME)).nth(2).cut_after_request();
+    let waiter = locking(&client.mutex(NAME));
+    slow.fired().await;
+    let (guard, _) = pass(guard, waiter).await;
+    guard.unlock().await.unwrap();
+    let guard = bed.client().mutex(NAME).lock().await.unwrap();
+    slow.release();
+    sleep(ROUND_TRIP).await;
+    assert_eq!(queue_length(&bed), 1, "the late request has run");
+    sleep(ms(20)).await;
+    assert_eq!(queue_length(&bed), 0, "the release was repeated");
+    guard.unlock().await.unwrap();
+}
+
+/// A caller that is cancelled during its hand-off does not block the next waiter.
+#[test(paused, model = [0_u64, 1, 2, 3])]
+async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms: u64) {
+    let (bed, guard) = held().await;
+    let gone = enqueue(&bed, &bed.client().mutex(NAME)).await;
+    let waiter = enqueue(&bed, &bed.client().mutex(NAME)).await;
+    let passing = spawn(pass(guard, waiter));
+    sleep(ms(departs_after_ms)).await;
+    gone.abort();
+    // If the caller already has the lock, this drops its guard.
+    drop(gone);
+    let (guard, took) = passing.await.unwrap();
+    assert_eq!(took, ms(departs_after_ms) + ROUND_TRIP);
+    guard.unlock().await.unwrap();
+    bed.nothing_left().await;
+}

@@ -1,0 +1,231 @@
+//! Renewal survives faults, stops with the hold, touches no other hold, and never re-acquires a lock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Mutex, MutexGuard, Scope, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use super::trusted;
+use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, locking, ms, renewals, secs, spawn, timed};
+
+const LEASE: Duration = ms(1500);
+const PERIOD: Duration = ms(500);
+
+/// Asserts for `span` that the guard has this state and `other` cannot acquire.
+async fn stays(state: HoldState, guard: &MutexGuard, other: &Mutex, span: Duration) {
+    let started = Instant::now();
+    while started.elapsed() < span {
+        assert_eq!(guard.state(), state, "after {:?}", started.elapsed());
+        let attempt = other.try_lock().await;
+        assert!(matches!(attempt, Err(Error::Busy { .. })), "{attempt:?}");
+        sleep(ms(25) - ROUND_TRIP).await;
+    }
+}
+
+async fn hold(client: &Client, name: &str, lease: Duration) -> MutexGuard {
+    client.mutex(name).lease(Lease::renewed(lease)).lock().await.unwrap()
+}
+
+/// From redisson/redisson#775.
+#[test(paused, model = LAYOUTS)]
+async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (client, other) = (bed.client_within(ms(150)), bed.client().mutex("stalled"));
+    let guard = hold(&client, "stalled", LEASE).await;
+    let stall = client.link.on(renewals("stalled")).hold_requests();
+    stall.fired().await;
+    // The first renewal fails at the response limit. The hold is doubtful from half of its lease.
+    stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
+    stays(HoldState::Doubtful, &guard, &other, ms(50)).await;
+    assert_eq!(stall.times_fired(), 2);
+    stall.release();
+    sleep(ROUND_TRIP * 2).await;
+    bed.network.clear_log();
+    stays(HoldState::Held, &guard, &other, LEASE * 2).await;
+    assert_eq!(client.traffic("stalled"), [0, 6, 0], "renewal goes on");
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// From redisson/redisson#775.
+#[test(paused, model = LAYOUTS)]
+async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (client, other) = (bed.client_within(ms(100)), bed.client().mutex("hole"));
+    let guard = hold(&client, "hole", LEASE).await;
+    let hole = client.link.on(Matcher::any()).black_hole();
+    hole.fired().await;
+    stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
+    stays(HoldState::Doubtful, &guard, &other, ms(100)).await;
+    assert_eq!(guard.remaining(), trusted(LEASE) - ms(850), "nothing came through");
+    hole.remove();
+    // The last lost renewal times out, and the pause after it is at most an eighth of the period.
+    sleep(ms(100) + PERIOD / 8 + ROUND_TRIP).await;
+    stays(HoldState::Held, &guard, &other, LEASE * 2).await;
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// Asserts that no owner id was renewed after its release was sent, and returns the number of renewed owner ids.
+fn renewed_only_while_held(bed: &Bed) -> usize {
+    let (mut released, mut renewed) = (BTreeSet::new(), BTreeSet::new());
+    for call in bed.network.log() {
+        if call.kind == CallKind::Release {
+            released.extend(call.owners.clone());
+        } else if call.kind == CallKind::Renew {
+            assert!(!call.owners.iter().any(|owner| released.contains(owner)), "{call:?}");
+            renewed.extend(call.owners.clone());
+        }
+    }
+    renewed.len()
+}
+
+/// From redisson/redisson#7272.
+#[test(paused, model = LAYOUTS)]
+async fn a_released_lock_is_never_renewed(layout: Layout) {
+    let bed = Bed::new(layout);
+    let client = bed.client();
+    let hold_and_release = async |round: u32| {
+        let mutex = client.mutex(&format!("short:{round}")).lease(Lease::renewed(LEASE));
+        let scope = Scope::new();
+        let guard = scope.lock(&mutex).await.unwrap();
+        if round.is_multiple_of(2) {
+            // Some rounds release while their first renewal is in flight, the others right after the grant.
+            sleep(PERIOD - ms(1)).await;
+        }
+        match round % 3 {
+            0 => assert_eq!(guard.unlock().await, Ok(Unlocked::Freed)),
+            1 => drop(guard),
+            _ => {
+                let inner = scope.lock(&mutex).await.unwrap();
+                assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
+                assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
+            }
+        }
+    };
+    join_all((0..12).map(hold_and_release)).await;
+    bed.nothing_left().await;
+    sleep(LEASE * 3).await;
+    assert_eq!(renewed_only_while_held(&bed), 6);
+    bed.nothing_left().await;
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
+    let bed = Bed::new(layout);
+    let client = bed.client_from(Keeper::builder().local_handoff(false));
+    let cycles = async |task: u64| {
+        let mutex = client.mutex(&format!("fast:{task}"));
+        let mutex = mutex.lease(Lease::renewed(ms(90))).margin(ms(2));
+        for round in 0..36 {
+            let guard = mutex.lock().await.unwrap();
+            if round % 3 == 0 {
+                sleep(ms((task + round) % 9 * 6)).await;
+            }
+            assert_eq!(guard.state(), HoldState::Held);
+            if round % 2 == 0 {
+                assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+            }
+        }
+    };
+    timed(join_all((0..8).map(cycles))).await;
+    bed.nothing_left().await;
+    assert!(renewed_only_while_held(&bed) >= 8 * 4, "the holds of 30 ms or more");
+    assert_eq!(bed.network.count(&Matcher::kind(CallKind::Acquire)), 8 * 36);
+    bed.network.clear_log();
+    sleep(secs(60)).await;
+    assert_eq!(bed.network.count(&Matcher::kind(CallKind::Renew)), 0);
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
+    let bed = Bed::new(layout);
+    let client = bed.client();
+    let guard = hold(&client, "deleted", LEASE).await;
+    sleep(PERIOD).await;
+    bed.server().remove("deleted");
+    assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, PERIOD));
+    assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
+    assert_eq!(guard.extend(LEASE).await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert!(!bed.server().exists("deleted"), "a renewal made it again");
+    sleep(LEASE * 2).await;
+    assert_eq!(client.traffic("deleted")[..2], [1, 2], "a lost hold is not renewed");
+    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    drop(client.mutex("deleted").try_lock().await.unwrap());
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
+    let bed = Bed::new(layout);
+    let guard = hold(&bed.client(), "stepped", LEASE).await;
+    let ttl_after_a_step_and_a_renewal = async || {
+        bed.server().step_clock_back(secs(3600));
+        sleep(PERIOD).await;
+        bed.server().ttl("stepped").unwrap()
+    };
+    assert_eq!(ttl_after_a_step_and_a_renewal().await, LEASE - ms(1));
+    guard.extend(secs(5)).await.unwrap();
+    let longest = secs(5) - ms(1) - ROUND_TRIP;
+    assert_eq!(ttl_after_a_step_and_a_renewal().await, longest, "as was asked for");
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+/// A waiter does not sleep for the hour that a dead holder's key seems to have.
+#[test(paused, model = LAYOUTS)]
+async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
+    let bed = Bed::new(layout);
+    bed.server().occupy("stepped", layout, Some(secs(3600)));
+    let waiting = locking(&bed.client_from(Keeper::builder().recheck(ms(200))).mutex("stepped"));
+    bed.somebody_listens("stepped").await;
+    bed.server().remove("stepped");
+    let (guard, waited) = timed(waiting).await;
+    drop(guard.unwrap().unwrap());
+    // The pause has up to a tenth of jitter.
+    let recheck = if layout == Layout::Plain { ms(100) } else { ms(200) };
+    assert!(
+        (recheck..=recheck * 11 / 10 + ROUND_TRIP).contains(&waited),
+        "{waited:?}"
+    );
+}
+
+/// From hashicorp/consul#18271.
+#[test(paused, model = LAYOUTS)]
+async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (client, lease, began) = (bed.client_within(ms(300)), secs(3), Instant::now());
+    let guard = hold(&client, "cut", lease).await;
+    client.link.partition();
+    let lost = guard.lost();
+    let reported = spawn(async move { (lost.await, began.elapsed()) });
+    let next = timed(bed.client().mutex("cut").lock()).await.0.unwrap();
+    assert!(began.elapsed() > lease);
+    let (reason, reported) = reported.await.unwrap();
+    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_eq!(reported, trusted(lease));
+    assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
+    assert_eq!(guard.unlock().await, Err(Error::Lost(reason)));
+    client.link.heal();
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    let again = timed(hold(&client, "cut", lease)).await.0;
+    assert_eq!(again.state(), HoldState::Held);
+}
+
+/// From mike-marcacci/node-redlock#103.
+#[test(paused, model = LAYOUTS)]
+async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
+    let bed = Bed::new(layout);
+    let client = bed.client();
+    let mutex = client.mutex("extended").lease(Lease::fixed(secs(5)));
+    let guard = mutex.lock().await.unwrap();
+    let (owner, token) = (guard.owner().to_owned(), guard.token());
+    for lease in (6..=45).map(secs) {
+        guard.extend(lease).await.unwrap();
+        assert_eq!(guard.remaining(), trusted(lease) - ROUND_TRIP);
+        assert_eq!(bed.server().ttl("extended"), Some(lease - ms(1)));
+    }
+    assert_eq!((guard.owner(), guard.token()), (owner.as_str(), token));
+    assert_eq!(bed.server().holder("extended"), Some(owner));
+    assert_eq!(client.traffic("extended"), [1, 40, 0], "taken once");
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}

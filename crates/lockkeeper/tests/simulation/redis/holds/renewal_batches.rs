@@ -1,0 +1,74 @@
+//! Holds that are renewed in one request do not harm each other.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{HoldState, Layout, Lease, LossReason, MutexGuard, Unlocked};
+use tokio::time::sleep;
+
+use crate::fixture::{Bed, Client, LAYOUTS, ms, secs, timed};
+
+const LEASE: Duration = ms(1500);
+
+async fn hold_many(client: &Client, count: usize) -> Vec<MutexGuard> {
+    let lock = async |number| {
+        let mutex = client.mutex(&format!("batch:{number}"));
+        mutex.lease(Lease::renewed(LEASE)).lock().await
+    };
+    try_join_all((0..count).map(lock)).await.unwrap()
+}
+
+/// Asserts for two leases that exactly the guards at these indices are not held.
+async fn all_stay_held_but(guards: &[MutexGuard], lost: &[usize]) {
+    for _ in 0..(LEASE * 2).as_millis() / 10 {
+        let others = (0..guards.len()).filter(|index| guards[*index].state() != HoldState::Held);
+        assert_eq!(Vec::from_iter(others), lost);
+        sleep(ms(10)).await;
+    }
+}
+
+fn batch_sizes(bed: &Bed) -> Vec<usize> {
+    let batches = bed.network.calls(&Matcher::kind(CallKind::Renew));
+    batches.iter().map(|call| call.owners.len()).collect()
+}
+
+/// From redisson/redisson#6883.
+#[test(paused, model = LAYOUTS)]
+async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
+    let bed = Bed::new(layout);
+    let guards = hold_many(&bed.client(), 50).await;
+    // One key is deleted, one gets another type, and one gets another owner.
+    bed.server().remove("batch:7");
+    bed.server().remove("batch:8");
+    bed.server().set_score("batch:8", "x", 1);
+    bed.server().occupy("batch:9", layout, Some(secs(60)));
+    assert_eq!(timed(guards[7].lost()).await, (LossReason::GoneOnServer, LEASE / 3));
+    for guard in &guards[7..10] {
+        assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
+    }
+    all_stay_held_but(&guards, &[7, 8, 9]).await;
+    assert_eq!(batch_sizes(&bed), [50, 47, 47, 47, 47, 47, 47]);
+    drop(guards);
+    sleep(ms(2)).await;
+    assert_eq!(bed.leftovers(), ["batch:8", "batch:9"]);
+}
+
+/// From redisson/redisson#6883.
+#[test(paused, model = LAYOUTS)]
+async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
+    let bed = Bed::new(layout);
+    let client = bed.client_within(ms(300));
+    let guards = hold_many(&client, 20).await;
+    let renewals = || client.link.on(Matcher::kind(CallKind::Renew));
+    let faults = [
+        renewals().swallow_reply_then_reset(),
+        renewals().nth(2).cut_after_request(),
+    ];
+    all_stay_held_but(&guards, &[]).await;
+    assert_eq!(faults.map(|fault| fault.times_fired()), [1, 1]);
+    assert_eq!(batch_sizes(&bed)[0], 20);
+    for guard in guards {
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    }
+}

@@ -1,0 +1,59 @@
+//! Callers that stall or give up, and a server that stalls, do not block other callers.
+
+use futures_util::poll;
+use lockkeeper::{Error, Layout, Polling, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, timed};
+
+/// Only the unlocking task can finish the release, so `try_lock` in that task must not wait for it forever.
+#[test(paused)]
+async fn a_try_ends_although_an_unlock_is_not_polled() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let mutex = client.mutex("seat");
+    let guard = mutex.lock().await.unwrap();
+    let slow = client.link.on(releases("seat")).times(1).hold_requests();
+    let mut unlocking = Box::pin(guard.unlock());
+    assert!(poll!(&mut unlocking).is_pending());
+    let (tried, took) = timed(mutex.try_lock()).await;
+    assert!(tried.is_err(), "{tried:?}");
+    assert_eq!(took, secs(2), "the response limit");
+    slow.release();
+    assert_eq!(unlocking.await, Ok(Unlocked::Ended));
+    drop(mutex.try_lock().await.unwrap());
+}
+
+/// The polling pause of a direct attempt must not delay the callers that have queued behind it.
+#[test(paused)]
+async fn an_exhausted_direct_attempt_wakes_the_queue() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let held = bed.client().mutex("seat").lock().await.unwrap();
+    let slow = client.link.on(acquires("seat")).times(1).hold_requests();
+    let polling = locking(&client.mutex("seat").polling(Polling::every(secs(3600)).attempts(1)));
+    slow.fired().await;
+    let behind = locking(&client.mutex("seat"));
+    sleep(ms(50)).await;
+    slow.release();
+    let used_up = polling.await.unwrap();
+    assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
+    let freed = Instant::now();
+    held.unlock().await.unwrap();
+    let (_guard, got) = timed(behind).await.0.unwrap().unwrap();
+    assert_eq!(got - freed, ROUND_TRIP * 3, "a refusal, a subscription and an acquire");
+}
+
+#[test(paused)]
+async fn a_frozen_server_does_not_withhold_the_result() {
+    let bed = Bed::new(Layout::Redisson);
+    let mutex = bed.client().mutex("a");
+    let carried = mutex.carry(|_| {
+        bed.network.freeze(0);
+        async { Ok::<_, Error>(7) }
+    });
+    // The release gets one response limit.
+    assert_eq!(timed(carried).await, (Ok(7), ROUND_TRIP + secs(2)));
+    bed.network.thaw(0);
+    bed.nothing_left().await;
+}

@@ -1,0 +1,3 @@
+//! Scripted faults on the model of one Redis server.
+
+mod holds;

@@ -1,0 +1,160 @@
+//! What only a real clock shows: the keeper's thread, a dead connection, and the server's own expiry.
+
+use std::collections::HashMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Unlocked};
+use lockkeeper_testkit::Matcher;
+use redis::cmd;
+
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::scripts::is_renewal;
+use crate::fixture::{Bed, LAYOUTS, ms, soon};
+
+/// Code that blocks the only thread of a runtime does not stop renewal, which has a thread of its own.
+#[test(timed)]
+async fn blocking_code_does_not_starve_renewal() {
+    let bed = Bed::new(Layout::Redisson);
+    let other = bed.direct().await.mutex("blocked");
+    let keeper = bed.direct().await;
+    let lease = Duration::from_secs(1);
+    let guard = keeper
+        .mutex("blocked")
+        .lease(Lease::renewed(lease))
+        .lock()
+        .await
+        .unwrap();
+    std::thread::sleep(lease * 2);
+    assert!(!matches!(guard.state(), HoldState::Lost(_)));
+    assert!(guard.remaining() > Duration::ZERO);
+    assert_eq!(bed.holder("blocked").await.as_deref(), Some(guard.owner()));
+    assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// The old connection never comes back, so the driver must replace it. From redisson/redisson#775.
+#[test(multi_thread, timed)]
+async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
+    let bed = Bed::new(Layout::Redisson);
+    let (keeper, lease) = (bed.far_keeper(ms(100)).await, ms(1500));
+    let guard = keeper.mutex("hole").lease(Lease::renewed(lease)).lock().await.unwrap();
+    let hole = bed.proxy().on(Matcher::any()).black_hole();
+    hole.fired().await;
+    let before = guard.remaining();
+    // Several times the response limit.
+    tokio::time::sleep(ms(350)).await;
+    assert!(guard.remaining() < before, "nothing came through");
+    hole.remove();
+    tokio::time::sleep(lease).await;
+    assert_eq!(bed.holder("hole").await.as_deref(), Some(guard.owner()));
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// When the key expires on the server, in microseconds of the machine's time.
+async fn expires_at(bed: &Bed, key: &str) -> u64 {
+    let script = "local t = redis.call('TIME') \
+                  return t[1] * 1000000 + math.floor(t[2] / 1000) * 1000 + redis.call('PTTL', KEYS[1]) * 1000";
+    bed.server().query(cmd("EVAL").arg(script).arg(1).arg(key)).await
+}
+
+fn wall_clock() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    u64::try_from(now.as_micros()).unwrap()
+}
+
+#[test(multi_thread, timed)]
+async fn a_slow_clock_stays_inside_the_servers_interval() {
+    let bed = Bed::new(Layout::Redisson);
+    // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
+    for (pace, margin) in [(980_000_u64, None), (990_000, Some(Duration::ZERO))] {
+        let clock = SteeredClock::with_pace(pace);
+        let keeper = Keeper::builder()
+            .clock(clock)
+            .connect(&bed.server().url())
+            .await
+            .unwrap();
+        for lease in [ms(100), ms(1000), ms(9000)] {
+            let name = format!("drift:{pace}:{}", lease.as_millis());
+            let mut mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(lease));
+            if let Some(margin) = margin {
+                mutex = mutex.margin(margin);
+            }
+            let guard = mutex.lock().await.unwrap();
+            // Each sample is an upper bound of the holder's deadline.
+            let valid_until = (0..50)
+                .map(|_| {
+                    let remaining = u64::try_from(guard.remaining().as_micros()).unwrap();
+                    assert!(remaining > 0, "sampled too late");
+                    wall_clock() + remaining * 1_000_000 / pace
+                })
+                .min()
+                .unwrap();
+            let expires = expires_at(&bed, &name).await;
+            assert!(
+                valid_until <= expires,
+                "valid for {} us too long with a lease of {lease:?} at {pace}",
+                valid_until - expires
+            );
+            drop(guard);
+        }
+    }
+}
+
+#[test(multi_thread, long = LAYOUTS)]
+async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
+    let bed = Bed::recorded(layout);
+    let builder = Keeper::builder().local_handoff(false);
+    let keeper = builder.connect(&bed.proxy().url()).await.unwrap();
+    let mut tasks = tokio::task::JoinSet::new();
+    for task in 0_u64..8 {
+        // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.
+        let mutex = bed
+            .mutex(&keeper, &format!("fast:{task}"))
+            .lease(Lease::renewed(ms(90)))
+            .margin(ms(2));
+        tasks.spawn(async move {
+            for round in 0..150 {
+                let guard = soon("the next cycle", mutex.lock()).await.unwrap();
+                if round % 3 == 0 {
+                    tokio::time::sleep(ms((task + round) % 9 * 6)).await;
+                }
+                if round % 2 == 0 {
+                    drop(guard.unlock().await);
+                } else {
+                    drop(guard);
+                }
+            }
+        });
+    }
+    while let Some(task) = tasks.join_next().await {
+        task.unwrap();
+    }
+    bed.nothing_left().await;
+    assert!(
+        bed.proxy().log().iter().any(|request| is_renewal(request)),
+        "some holds were renewed"
+    );
+    key_ttls_follow_their_holds(&bed);
+}
+
+/// Asserts from the append-only file that no TTL changes between a release and the next grant.
+fn key_ttls_follow_their_holds(bed: &Bed) {
+    let mut held: HashMap<String, bool> = HashMap::new();
+    let mut grants = 0;
+    for command in bed.server().append_only_commands().unwrap() {
+        for key in command.iter().filter(|key| key.starts_with("fast:")).cloned() {
+            match command[0].to_ascii_uppercase().as_str() {
+                "HSET" | "SET" | "MSET" => {
+                    grants += 1;
+                    assert_ne!(held.insert(key, true), Some(true), "granted while held");
+                }
+                "HDEL" | "DEL" | "UNLINK" => {
+                    held.insert(key, false);
+                }
+                "PEXPIREAT" | "PEXPIRE" => assert_eq!(held.get(&key), Some(&true), "{command:?} without a hold"),
+                other => panic!("{other} on a lock"),
+            }
+        }
+    }
+    assert!(grants >= 1200, "{grants}");
+}
