@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use lockkeeper::{Error, Keeper, Lease, MultiLockGuard};
+use lockkeeper::{Error, Keeper, Lease, MultiLockGuard, MutexGuard};
 use lockkeeper_testkit::assert_invalid;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Stage;
-use super::Stages;
 use super::multi::{NAMES, is_free};
+use super::timing::{assert_just_expired, cancel, let_others_run, times_out};
+use super::{Stage, Stages};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
@@ -32,6 +32,7 @@ async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
 async fn falls_quiet(keeper: &Keeper, least: u64) {
     let is_quiet = async || {
         let before = keeper.round_trips();
+        // untimed: the pause between two looks at a state.
         sleep(ms(100)).await;
         before > least && keeper.round_trips() == before
     };
@@ -39,7 +40,24 @@ async fn falls_quiet(keeper: &Keeper, least: u64) {
     quiet.await.expect("a quiet keeper");
 }
 
-#[test(on = STAGES)]
+/// Starts a waiter for `names`, and returns when its keeper has fallen quiet.
+async fn quiet_waiter(keeper: &Keeper, names: &[impl AsRef<str>]) -> JoinHandle<Result<MutexGuard, Error>> {
+    let (ids, before) = (keeper.any_mutex(names), keeper.round_trips());
+    let waiting = spawn(async move { ids.lock().await });
+    falls_quiet(keeper, before).await;
+    waiting
+}
+
+async fn no_waiter_is_left(keeper: &Keeper) {
+    for name in NAMES {
+        until("no waiter", async || {
+            keeper.inspect(name).await.unwrap().waiting.is_empty()
+        })
+        .await;
+    }
+}
+
+#[test(on = STAGES.load())]
 async fn a_hundred_callers_get_one_name_each(stage: Stage) {
     let (keepers, names) = (join_all((0..4).map(|_| stage.keeper())).await, numbered(100));
     let mut callers = JoinSet::new();
@@ -53,7 +71,7 @@ async fn a_hundred_callers_get_one_name_each(stage: Stage) {
     assert_eq!(found.holders[0].owner, guards[0].owner());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn callers_start_at_different_names(stage: Stage) {
     let (keeper, mut chosen) = (stage.keeper().await, BTreeSet::new());
     for _ in 0..20 {
@@ -63,7 +81,7 @@ async fn callers_start_at_different_names(stage: Stage) {
     assert!(chosen.len() > 5, "{chosen:?}");
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.load())]
 async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
     let _held = hold_all(&other, &names[1..]).await;
@@ -101,21 +119,20 @@ async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
     let _held = hold_all(&other, &names[1..]).await;
-    let crashed = other.mutex("id:0").lease(Lease::fixed(stage.ms(500)));
-    let _crashed = crashed.lock().await.unwrap();
+    let crashed = other.mutex("id:0").lease(Lease::fixed(ms(500)));
+    let (_crashed, began) = (crashed.lock().await.unwrap(), Instant::now());
     let guard = soon("the expiry", keeper.any_mutex(&names).lock()).await.unwrap();
     assert_eq!(guard.name(), "id:0");
+    assert_just_expired(began, ms(500));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
-    // On sessions each name has a watch, which is slow in a build without optimization.
-    let names = numbered(if stage.has_sessions() { 128 } else { 1_024 });
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
     let (before, mut waiters) = (keeper.round_trips(), JoinSet::new());
@@ -126,16 +143,22 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     // On sessions, one request may read many names.
     falls_quiet(&keeper, before + if stage.has_sessions() { 20 } else { 2_048 }).await;
     let requests = keeper.round_trips() - before;
-    println!("{requests} requests");
-    // A quorum counts the request to each node.
-    assert!(
-        stage.may_split() || requests < 6 * names.len() as u64,
-        "{requests} requests"
-    );
+    assert!(requests < 6 * 1_024, "{requests} requests");
     last.unlock().await.unwrap();
-    // The keeper may only have looked quiet, and still be subscribing.
-    let first = timeout(ALL_ROUNDS, waiters.join_next()).await.unwrap();
-    let guard = first.unwrap().unwrap();
+    let guard = soon("the released name", waiters.join_next()).await.unwrap().unwrap();
+    assert_eq!(guard.name(), "id:0");
+}
+
+#[test(on = STAGES.load())]
+async fn a_waiter_for_many_names_is_woken(stage: Stage) {
+    // On sessions each name has a watch, which is slow in a build without optimization.
+    let names = numbered(if stage.has_sessions() { 128 } else { 1_024 });
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let _held = hold_all(&other, &names[1..]).await;
+    let last = other.mutex("id:0").lock().await.unwrap();
+    let waiting = quiet_waiter(&keeper, &names).await;
+    last.unlock().await.unwrap();
+    let guard = timeout(ALL_ROUNDS, waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
 }
 
@@ -147,9 +170,9 @@ async fn more_callers_than_names_take_turns(stage: Stage) {
         for _ in 0..8 {
             let guard = keeper.any_mutex(NAMES).lock().await.unwrap();
             let index = NAMES.iter().position(|name| *name == guard.name()).unwrap();
-            let mut last_token = users[index].try_lock().expect("one holder");
+            let mut last_token = users[index].try_lock().expect("never two holders");
             assert!(std::mem::replace(&mut *last_token, guard.token().get()) < guard.token().get());
-            sleep(ms(2)).await;
+            let_others_run(keeper).await;
         }
     });
     timeout(ALL_ROUNDS, join_all(callers)).await.unwrap();
@@ -161,7 +184,7 @@ async fn more_callers_than_names_take_turns(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
     let _held = hold_all(&other, &names[1..]).await;
@@ -180,7 +203,7 @@ async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
     rival.abort();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_standing_queue_starves_no_waiter(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
     let _held = hold_all(&other, &names[1..]).await;
@@ -190,8 +213,7 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
         rivals.spawn(async move { while mutex.run(|_| sleep(ms(50))).await.is_ok() {} });
     }
     until("a queue", async || {
-        let found = other.inspect("id:0").await.unwrap();
-        found.waiting.len() > 1 || (found.is_held() && !stage.queues_waiters())
+        other.inspect("id:0").await.unwrap().waiting.len() > 1
     })
     .await;
     let guard = soon("a turn", keeper.any_mutex(&names).lock()).await.unwrap();
@@ -202,32 +224,27 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
 async fn a_call_that_fails_leaves_nothing(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let _held = other.multi_mutex(NAMES).lock().await.unwrap();
-    let (ids, limit) = (keeper.any_mutex(NAMES), stage.ms(200));
     assert_eq!(
-        ids.try_lock().await.unwrap_err().to_string(),
+        keeper.any_mutex(NAMES).try_lock().await.unwrap_err().to_string(),
         "\"a or 2 others\" is busy"
     );
-    let late = soon("a timeout", ids.clone().wait(limit).lock()).await;
-    assert!(
-        matches!(late, Err(Error::TimedOut { waited, .. }) if waited >= limit),
-        "{late:?}"
-    );
-    assert!(timeout(limit, ids.lock()).await.is_err());
-    for name in NAMES {
-        until("no waiter", async || {
-            other.inspect(name).await.unwrap().waiting.is_empty()
-        })
-        .await;
-    }
+    cancel(quiet_waiter(&keeper, &NAMES).await).await;
+    no_waiter_is_left(&other).await;
 
-    let before = keeper.round_trips();
-    let waiting = spawn(async move { ids.lock().await });
-    falls_quiet(&keeper, before).await;
+    let waiting = quiet_waiter(&keeper, &NAMES).await;
     keeper.close().await;
     assert_eq!(soon("the end", waiting).await.unwrap().unwrap_err(), Error::Closed);
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
+async fn a_wait_that_times_out_leaves_nothing(stage: Stage) {
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let _held = other.multi_mutex(NAMES).lock().await.unwrap();
+    times_out(ms(200), keeper.any_mutex(NAMES).wait(ms(200)).lock()).await;
+    no_waiter_is_left(&other).await;
+}
+
+#[test(on = STAGES.shared_layer())]
 async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();

@@ -7,10 +7,10 @@ use lockkeeper::{Barrier, BarrierRound, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
+use super::timing::let_others_run;
+use super::{Stage, Stages};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -77,7 +77,7 @@ async fn participants_of_all_processes_meet(stage: Stage) {
 async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let barriers = seen_by(&stage, 2, "looked at", 3).await;
     let keeper = stage.keeper().await;
-    let lease = Duration::from_secs(20);
+    let lease = Duration::from_secs(60);
     let first = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
     let found = keeper.inspect("looked at").await.unwrap();
@@ -153,16 +153,18 @@ async fn a_barrier_of_one_never_waits(stage: Stage) {
 #[test(on = STAGES)]
 async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage) {
     let barriers = seen_by(&stage, 2, "act", 3).await;
+    let keeper = stage.keeper().await;
     for _ in 0..3 {
         let acted = Arc::new(AtomicU32::new(0));
         let mut parties = JoinSet::new();
         for number in 0..3 {
             let (barrier, acted) = (barriers[number % 2].clone(), Arc::clone(&acted));
+            let keeper = keeper.clone();
             parties.spawn(async move {
                 let met = barrier
                     .wait_with(async || {
                         assert_eq!(acted.load(Ordering::SeqCst), 0);
-                        tokio::time::sleep(Duration::from_millis(20)).await;
+                        let_others_run(&keeper).await;
                         acted.fetch_add(1, Ordering::SeqCst);
                         Ok::<(), Error>(())
                     })
@@ -208,13 +210,13 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     let barriers = seen_by(&stage, 2, "patient", 2).await;
-    let lease = stage.lasting(200);
+    let lease = ms(200);
     let waiting = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
-    tokio::time::sleep(lease * 3 / 2).await;
+    tokio::time::sleep(lease * 4).await;
     assert!(!waiting.is_finished());
     soon("the other", barriers[1].wait()).await.unwrap();
     soon("the first", waiting).await.unwrap().unwrap();
@@ -311,7 +313,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
     assert_eq!(barrier.is_broken().await, Ok(false), "nothing was changed");
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 use lockkeeper::{Error, Keeper};
-use tokio::time::Instant;
 
-use super::Stage;
-use super::Stages;
 use super::barrier::{becomes, coming, counts, is_broken, seen_by};
 use super::capability::Capability;
-use crate::fixture::{soon, spawn, until};
+use super::timing::times_out;
+use super::{Stage, Stages};
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -25,7 +25,7 @@ async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
     let barriers = seen_by(&stage, 2, "panics", 2).await;
     let waiting = coming(&barriers[0]);
@@ -59,18 +59,13 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     is_broken(&soon("the cancelled action", acting).await.unwrap(), "cancelled");
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     let barriers = seen_by(&stage, 2, "timed", 3).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
-    let limit = stage.ms(150);
-    let began = Instant::now();
-    match soon("a timed wait", barriers[1].clone().limit(limit).wait()).await {
-        Err(Error::TimedOut { name, waited, .. }) => assert!(name == "timed" && waited >= limit, "{waited:?}"),
-        other => panic!("{other:?}"),
-    }
-    assert!(began.elapsed() >= limit);
+    let limit = ms(150);
+    assert_eq!(times_out(limit, barriers[1].clone().limit(limit).wait()).await, "timed");
     is_broken(&soon("the other", waiting).await.unwrap(), "timed");
     is_broken(&soon("one that comes later", barriers[0].wait()).await, "timed");
 }
@@ -87,7 +82,7 @@ async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
 }
 
 /// On one thread, a dropped participant that kept polling would block its own leave request.
-#[test(wire)]
+#[test]
 async fn a_dropped_participant_leaves_at_once() {
     let keeper = Keeper::embedded();
     for round in 0..200 {
@@ -108,9 +103,12 @@ async fn a_dropped_participant_leaves_at_once() {
 
 /// Embedded only. On Redis the keeper's thread continues the heartbeat until the process dies; see
 /// `faults::redis::processes::barrier`.
-#[test(wire, multi_thread)]
+#[test(multi_thread)]
 async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
-    let keeper = Keeper::embedded();
+    // The lease starts to run only when the runtime has ended.
+    let clock = SteeredClock::running();
+    clock.stop();
+    let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let barrier = keeper.barrier("deaf", 3);
     let waiting = coming(&barrier);
     becomes(&barrier, 1).await;
@@ -127,6 +125,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     gone.spawn(async move { peer.barrier("deaf", 3).lease(lease).wait().await });
     becomes(&barrier, 2).await;
     gone.shutdown_background();
+    clock.go_on();
     is_broken(&soon("the end of its lease", waiting).await.unwrap(), "deaf");
 }
 
@@ -146,7 +145,7 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     assert_eq!(soon("the first", waiting).await.unwrap().unwrap().round, met.round);
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.core())]
 async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     let barriers = seen_by(&stage, 2, "reset", 3).await;
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];

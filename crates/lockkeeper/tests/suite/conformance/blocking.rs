@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Lease, Mutex, Unlocked};
+use lockkeeper::{Error, Keeper, Mutex, Unlocked};
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
+use super::{Stage, Stages};
+use crate::fixture::SOON;
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
@@ -54,7 +53,7 @@ fn locks_and_excludes(pair: &Pair) {
     drop(first.blocking_lock().unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn a_thread_reenters(pair: &Pair) {
     let (first, second) = pair.two("again");
     let outer = first.blocking_lock().unwrap();
@@ -65,7 +64,7 @@ fn a_thread_reenters(pair: &Pair) {
         let elsewhere = scope.spawn(|| first.blocking_try_lock().map(drop));
         assert!(
             matches!(elsewhere.join().unwrap(), Err(Error::Busy { .. })),
-            "another thread is another caller"
+            "two holders: another thread is another caller"
         );
     });
     assert_eq!(outer.unlock(), Ok(Unlocked::StillHeld));
@@ -75,7 +74,7 @@ fn a_thread_reenters(pair: &Pair) {
     drop(second.blocking_try_lock().unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn threads_lose_no_update(pair: &Pair) {
     let counter = Arc::new(AtomicU64::new(0));
     thread::scope(|scope| {
@@ -94,26 +93,16 @@ fn threads_lose_no_update(pair: &Pair) {
             });
         }
     });
-    assert_eq!(counter.load(Ordering::Relaxed), 120);
+    assert_eq!(counter.load(Ordering::Relaxed), 120, "two holders");
 }
 
-#[test(on = STAGES)]
-fn a_wait_ends_on_time(pair: &Pair) {
-    let (first, second) = pair.two("on-time");
-    let _guard = first.blocking_lock().unwrap();
-    let started = Instant::now();
-    let refused = second.wait(pair.stage.ms(300)).blocking_lock();
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-    assert!(started.elapsed() >= pair.stage.ms(300) && started.elapsed() < pair.stage.ms(900));
-}
-
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     let (first, second) = pair.two("moved");
     let guard = first.blocking_lock().unwrap().into_async();
     assert!(
         matches!(first.blocking_try_lock(), Err(Error::Busy { .. })),
-        "no re-entry any more"
+        "two holders: a movable guard allows no re-entry"
     );
     let keeper = pair.first.clone();
     let unlocked = thread::spawn(move || keeper.block_on(guard.unlock()));
@@ -124,28 +113,17 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
 }
 
 #[test(on = STAGES)]
-fn a_fixed_lease_ends(pair: &Pair) {
-    let (first, second) = pair.two("fixed");
-    let guard = first.lease(Lease::fixed(pair.stage.ms(300))).blocking_lock().unwrap();
-    let next = second.wait(Duration::from_secs(5)).blocking_lock().unwrap();
-    assert!(next.token() > guard.token());
-    assert!(matches!(guard.extend(Duration::from_secs(1)), Err(Error::Lost(_))));
-    assert!(matches!(guard.unlock(), Err(Error::Lost(_))));
-    assert_eq!(next.unlock(), Ok(Unlocked::Freed));
-}
-
-#[test(on = STAGES)]
 fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
     let guard = first.blocking_lock().unwrap();
-    let report = pair.first.blocking_close(Duration::from_secs(5)).unwrap();
+    let report = pair.first.blocking_close(SOON).unwrap();
     assert_eq!(report.freed, ["closed"]);
     drop(second.blocking_try_lock().unwrap());
     drop(guard);
     assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
 }
 
-#[test(on = STAGES.needing(&[Capability::OtherObjects]))]
+#[test(on = STAGES.needing(&[Capability::OtherObjects]).shared_layer())]
 fn other_objects_are_used_by_block_on(pair: &Pair) {
     let keeper = pair.first.clone();
     let permits = keeper.semaphore("permits");
@@ -153,8 +131,10 @@ fn other_objects_are_used_by_block_on(pair: &Pair) {
     let permit = keeper.block_on(permits.acquire()).unwrap();
     let (other, waits) = (pair.second.clone(), pair.second.semaphore("permits"));
     let waiting = thread::spawn(move || other.block_on(waits.acquire()).map(drop));
-    thread::sleep(Duration::from_millis(20));
-    assert!(!waiting.is_finished());
+    while pair.second.stats().waiting == 0 && !waiting.is_finished() {
+        thread::yield_now();
+    }
+    assert!(!waiting.is_finished(), "two holders");
     assert_eq!(keeper.block_on(permit.unlock()), Ok(Unlocked::Freed));
     assert_eq!(waiting.join().unwrap(), Ok(()));
 

@@ -2,8 +2,7 @@
 
 use lockkeeper::{Error, Layout};
 
-use super::Stage;
-use super::Stages;
+use super::{Stage, Stages};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
 

@@ -69,6 +69,8 @@ pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capabil
         lockkeeper_testkit::needs!(topology);
     }
     let in_virtual_time = topology.is_none() && !needs.contains(&Capability::RealTime);
+    // A case in virtual time then does the same in every run.
+    let _seeded = in_virtual_time.then(|| lockkeeper::simulation::seed(1));
     body(Setting {
         topology,
         layout,

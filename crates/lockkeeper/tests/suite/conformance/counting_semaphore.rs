@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use lockkeeper::{CountingSemaphore, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
+use tokio::time::sleep;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{ALL_ROUNDS, SOON, soon, spawn, until};
+use super::timing::{HOUR, times_out};
+use super::{Stage, Stages};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
 
@@ -18,7 +19,7 @@ async fn available(semaphore: &CountingSemaphore) -> i64 {
     semaphore.available_permits().await.unwrap()
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn zero_permits_succeed_at_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("none");
@@ -54,7 +55,7 @@ async fn releases_make_permits(stage: Stage) {
 }
 
 #[test(on = STAGES)]
-async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
+async fn permits_are_set_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("set");
     assert_eq!(semaphore.try_set_permits(10).await, Ok(true));
@@ -68,10 +69,19 @@ async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
     );
     assert_eq!(semaphore.remove().await, Ok(true));
     assert_eq!(semaphore.remove().await, Ok(false));
-    let ttl = Duration::from_millis(400);
-    assert_eq!(semaphore.try_set_permits_for(1, ttl).await, Ok(true));
+    assert_eq!(semaphore.try_set_permits_for(1, HOUR).await, Ok(true));
     assert_eq!(available(&semaphore).await, 1);
-    until("its end", async || available(&semaphore).await == 0).await;
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn permits_expire_with_their_ttl(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let (semaphore, ttl) = (keeper.counting_semaphore("set"), ms(400));
+    assert_eq!(semaphore.try_set_permits_for(1, ttl).await, Ok(true));
+    sleep(ttl - ms(1)).await;
+    assert_eq!(available(&semaphore).await, 1);
+    sleep(ms(2)).await;
+    assert_eq!(available(&semaphore).await, 0);
     assert_eq!(keeper.inspect("set").await.unwrap().kind, None);
 }
 
@@ -106,7 +116,7 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("addition");
@@ -121,7 +131,7 @@ async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     assert_eq!(available(&here).await, 0);
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("timed");
@@ -135,12 +145,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
         "zero is one full attempt"
     );
     here.release(2).await.unwrap();
-    let limit = Duration::from_millis(200);
-    let short = soon("a short wait", here.clone().wait(limit).acquire(4)).await;
-    assert!(
-        matches!(&short, Err(Error::TimedOut { waited, .. }) if *waited >= limit),
-        "{short:?}"
-    );
+    times_out(ms(200), here.clone().wait(ms(200)).acquire(4)).await;
     let waiting = spawn(async move { second.counting_semaphore("timed").wait(SOON).acquire(4).await });
     here.release(1).await.unwrap();
     here.release(1).await.unwrap();
@@ -198,7 +203,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
             .expect("nobody starves")
             .unwrap();
     }
-    assert_eq!(counter.load(Ordering::SeqCst), 150);
+    assert_eq!(counter.load(Ordering::SeqCst), 150, "two holders");
     assert_eq!(available(&keepers[1].counting_semaphore("counter")).await, 1);
 }
 

@@ -13,7 +13,6 @@ where
     F: Future<Output = Result<G, Error>> + Send + 'static,
     G: Send + 'static,
 {
-    let began = std::time::Instant::now();
     let mut stay = JoinSet::new();
     let mut go = JoinSet::new();
     for number in 0..CROWD {
@@ -34,7 +33,6 @@ where
     };
     let ended = tokio::time::timeout(Duration::from_secs(60), all).await;
     assert!(ended.is_ok(), "{} of {what} still wait", stay.len());
-    println!("{what}: {:?}", began.elapsed());
 }
 
 async fn crowds(keeper: Keeper) {
@@ -87,7 +85,7 @@ async fn nobody_of_a_thousand_is_forgotten_on_redis() {
     crowds(keeper.connect(&server.url()).await.unwrap()).await;
 }
 
-#[test(long, multi_thread)]
+#[test(paused)]
 async fn nobody_of_a_thousand_is_forgotten_on_the_embedded_engine() {
     crowds(Keeper::embedded()).await;
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use lockkeeper::{Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
+use super::timing::{blocked, times_out};
+use super::{Stage, Stages};
 use crate::fixture::soon;
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
@@ -32,7 +32,7 @@ async fn an_acquire_creates_and_restores_the_total(stage: Stage) {
     assert_eq!(total_after_use().await, 5);
 }
 
-#[test(wire)]
+#[test]
 async fn a_new_handle_costs_no_extra_request() {
     let keeper = lockkeeper::Keeper::embedded();
     for total in [2, 2, 3] {
@@ -60,27 +60,22 @@ async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
 
 #[test(on = STAGES)]
 async fn a_higher_total_wakes_the_waiters(stage: Stage) {
-    let (keeper, undeclared) = (stage.keeper().await, stage.keeper().await.semaphore("grows"));
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let _first = keeper.semaphore("grows").permits(1).acquire().await.unwrap();
-    let mut waiter = Box::pin(undeclared.acquire());
-    assert!(
-        tokio::time::timeout(Duration::from_millis(100), &mut waiter)
-            .await
-            .is_err()
-    );
+    let undeclared = other.semaphore("grows");
+    let waiter = blocked(&other, async move { undeclared.acquire().await }).await;
     let _second = keeper.semaphore("grows").permits(3).try_acquire().await.unwrap();
-    drop(soon("the waiter", waiter).await.unwrap());
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
     let (one, other, wait) = (stage.keeper().await, stage.keeper().await, Duration::from_millis(200));
     let _held = one.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
     let high = one.semaphore("disputed").permits(3).wait(wait);
     let low = other.semaphore("disputed").permits(2).wait(wait);
     let before = one.round_trips();
-    let (two, single) = tokio::join!(high.acquire_many(2), low.acquire());
-    assert!(two.is_err() && single.is_err());
+    tokio::join!(times_out(wait, high.acquire_many(2)), times_out(wait, low.acquire()));
     assert!(one.round_trips() - before < 20);
 }
 

@@ -13,7 +13,8 @@ use redis::cmd;
 
 use crate::fixture::{SOON, soon, spawn};
 
-const POLLS: usize = 9;
+/// For each number of polls, the microseconds after which the other holder releases.
+const PAUSES: [u64; 9] = [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400];
 
 type Call = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 type Make = Box<dyn Fn(&Keeper) -> Call + Send + Sync>;
@@ -179,13 +180,14 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper) {
     let counter = other.counting_semaphore("counter");
     counter.try_set_permits(3).await.unwrap();
     for (what, make) in calls() {
-        for polls in 0..POLLS {
+        for (polls, pause) in PAUSES.into_iter().enumerate() {
             // First on a free object. Then on one that is released just before or after the drop.
             let ended = poll_and_drop(make(keeper), polls).await;
             give_back(&counter, what, ended).await;
             let held = take_all(other).await;
             let call = spawn(poll_and_drop(make(keeper), polls));
-            tokio::time::sleep(Duration::from_micros(fastrand_micros(polls))).await;
+            // untimed: the pause only varies the order of the release and the drop, and every order must pass.
+            tokio::time::sleep(Duration::from_micros(pause)).await;
             drop(held);
             let ended = tokio::time::timeout(SOON, call)
                 .await
@@ -205,10 +207,6 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper) {
             .await;
         }
     }
-}
-
-fn fastrand_micros(polls: usize) -> u64 {
-    [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400][polls % 9]
 }
 
 #[test(wire, multi_thread)]
@@ -232,7 +230,7 @@ async fn nothing_stays_taken_on_redis() {
     }
 }
 
-#[test(wire, multi_thread)]
+#[test(multi_thread)]
 async fn nothing_stays_taken_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();

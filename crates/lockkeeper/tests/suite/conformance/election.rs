@@ -7,10 +7,10 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{SOON, soon, spawn};
+use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_out};
+use super::{GONE, Stage, Stages};
+use crate::fixture::{SOON, ms, soon, spawn};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -22,15 +22,22 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     for keeper in [&first, &second] {
         let refused = keeper.election("jobs").try_campaign().await;
         assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
-        let refused = keeper.election("jobs").wait(stage.ms(50)).campaign().await;
-        assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     }
     let next = second.election("jobs").candidate("two");
-    let campaigning = spawn(async move { next.campaign().await });
+    let campaigning = blocked(&second, async move { next.campaign().await }).await;
     assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
     assert_eq!((leader.candidate.as_str(), leader.term), ("two", next.token()));
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_campaign_ends_on_time(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let _leadership = first.election("jobs").campaign().await.unwrap();
+    for keeper in [first, second] {
+        times_out(ms(50), keeper.election("jobs").wait(ms(50)).campaign()).await;
+    }
 }
 
 #[test(on = STAGES)]
@@ -46,7 +53,7 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
             campaigns.push(spawn(async move {
                 for _ in 0..TERMS {
                     let leadership = election.campaign().await.unwrap();
-                    assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two leaders");
+                    assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two holders");
                     terms.lock().unwrap().push(leadership.token());
                     tokio::task::yield_now().await;
                     leading.fetch_sub(1, Ordering::SeqCst);
@@ -60,19 +67,19 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     }
     let terms = terms.lock().unwrap();
     assert_eq!(terms.len(), CANDIDATES * TERMS);
-    assert!(terms.is_sorted_by(|one, next| one < next), "{terms:?}");
+    assert!(terms.is_sorted_by(|one, next| one < next), "tokens {terms:?}");
 }
 
 #[test(on = STAGES)]
 async fn any_client_can_read_the_leader(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     assert_eq!(second.election("known").leader().await, Ok(None));
-    let lease = Lease::fixed(Duration::from_secs(20));
+    let lease = Lease::fixed(Duration::from_secs(60));
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
     let leader = second.election("known").leader().await.unwrap().unwrap();
     assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.token()));
-    stage.check_ttl(leader.time_left, SOON..=lease.duration());
+    stage.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
         (found.kind, found.candidate.as_deref()),
@@ -96,8 +103,11 @@ async fn an_observation_reports_each_change(stage: Stage) {
         let leader = soon("a leader", observation.changed()).await.unwrap().unwrap();
         assert_eq!((leader.candidate.as_str(), leader.term), ("one", leadership.token()));
         // Nothing has changed yet. Cancelling this wait must not lose a later change.
-        let early = tokio::time::timeout(Duration::from_millis(30), observation.changed()).await;
-        assert!(early.is_err(), "{early:?}");
+        tokio::select! {
+            biased;
+            early = observation.changed() => panic!("{early:?}"),
+            () = let_others_run(&second) => {}
+        }
         leadership.unlock().await.unwrap();
         assert_eq!(soon("a vacancy", observation.changed()).await, Ok(None));
     }
@@ -119,10 +129,10 @@ async fn an_observation_reports_each_change(stage: Stage) {
     assert_eq!(leader.term, after.token());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = stage.ms(800);
+    let lease = ms(800);
     let before = Instant::now();
     let election = first.election("died").lease(Lease::fixed(lease));
     let leadership = election.campaign().await.unwrap();
@@ -130,14 +140,14 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     assert!(observation.changed().await.unwrap().is_some());
     let successor = spawn({
         let election = second.election("died");
-        async move { (election.campaign().await.unwrap(), Instant::now()) }
+        async move { election.campaign().await.unwrap() }
     });
     // No message is published. The lease just expires.
     let reason = soon("the loss", leadership.lost()).await;
     assert_eq!(reason, LossReason::DeadlinePassed);
     let _dead = std::mem::ManuallyDrop::new(leadership);
-    let (next, at) = soon("a successor", successor).await.unwrap();
-    assert!(at - before >= lease, "{:?}", at - before);
+    let next = soon("a successor", successor).await.unwrap();
+    assert_just_expired(before, lease);
     let leader = soon("the change", async {
         loop {
             if let Some(leader) = observation.changed().await.unwrap() {
@@ -154,10 +164,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     let leadership = first.election("cancelled").campaign().await.unwrap();
     for keeper in [&first, &second] {
         let election = keeper.election("cancelled");
-        let campaigning = spawn(async move { election.campaign().await.map(drop) });
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        campaigning.abort();
-        assert!(campaigning.await.unwrap_err().is_cancelled());
+        cancel(blocked(keeper, async move { election.campaign().await }).await).await;
     }
     leadership.unlock().await.unwrap();
     // A cancelled campaign that had won would block this one for its 30 s lease.
@@ -166,10 +173,10 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     assert_eq!(first.election("cancelled").leader().await, Ok(None));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(stage.lasting(300));
+    let lease = Lease::renewed(ms(300));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
     assert_eq!(second.force_unlock("deposed").await, Ok(true));
     assert_eq!(second.force_unlock("deposed").await, Ok(false));
@@ -178,6 +185,18 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     assert_eq!(soon("the loss", leadership.lost()).await, LossReason::GoneOnServer);
     assert!(matches!(leadership.unlock().await, Err(Error::Lost(_))));
     assert_eq!(next.state(), HoldState::Held);
+}
+
+#[test(on = STAGES)]
+async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let leadership = first.election("deposed").campaign().await.unwrap();
+    assert_eq!(second.force_unlock("deposed").await, Ok(true));
+    assert_eq!(second.force_unlock("deposed").await, Ok(false));
+    let next = second.election("deposed").campaign().await.unwrap();
+    assert!(next.token() > leadership.token());
+    assert_eq!(leadership.unlock().await, Err(GONE));
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }
 
 #[test(on = STAGES)]

@@ -2,28 +2,20 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::RedisServer;
+use lockkeeper::{Error, Keeper, KeeperBuilder};
 
-use crate::fixture::{soon, spawn};
+use super::capability::Capability;
+use super::timing::times_out;
+use super::{Stage, Stages};
+use crate::fixture::{ms, soon, spawn, until};
+
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// With an infinite re-check interval, only signals wake a waiter.
-#[test(wire)]
-async fn a_recheck_without_end_is_one() {
-    let server = RedisServer::start();
-    let patient = || Keeper::builder().recheck(Duration::MAX);
-    let on_redis = (
-        patient().connect(&server.url()).await.unwrap(),
-        patient().connect(&server.url()).await.unwrap(),
-    );
-    let embedded = patient().embedded();
-    let peer = embedded.embedded_peer().unwrap();
-    for (holder, waiter) in [on_redis, (embedded, peer)] {
-        waits(&holder, &waiter).await;
-    }
-}
-
-async fn waits(holder: &Keeper, waiter: &Keeper) {
+#[test(on = STAGES.shared_layer())]
+async fn a_recheck_without_end_is_one(stage: Stage) {
+    let patient = || stage.keeper_from(Keeper::builder().recheck(Duration::MAX));
+    let (holder, waiter) = (patient().await, patient().await);
     let mutex = holder.mutex("seat").lock().await.unwrap();
     let fair = holder.fair_mutex("fair").lock().await.unwrap();
     let latch = holder.latch("latch");
@@ -43,7 +35,7 @@ async fn waits(holder: &Keeper, waiter: &Keeper) {
             (all.0.map(drop), all.1.map(drop), all.2.map(drop), all.3.map(drop))
         })
     };
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    until("the callers for a guard", async || waiter.stats().waiting == 3).await;
     mutex.unlock().await.unwrap();
     fair.unlock().await.unwrap();
     latch.count_down().await.unwrap();
@@ -52,63 +44,71 @@ async fn waits(holder: &Keeper, waiter: &Keeper) {
     assert_eq!(all, (Ok(()), Ok(()), Ok(()), Ok(())));
 }
 
-/// Every engine treats infinite limits as very long ones.
-#[test(wire)]
-async fn limits_without_end_are_long_ones() {
-    let server = RedisServer::start();
-    let endless = || {
-        Keeper::builder()
-            .fair_grace(Duration::MAX)
-            .unreachable_after(Duration::MAX)
-    };
-    let on_redis = endless().connect(&server.url()).await.unwrap();
-    for holder in [on_redis, endless().embedded()] {
-        let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
-        let held = soon("the first", fair.lock()).await.unwrap();
-        let next = spawn({
-            let fair = fair.clone().wait(Duration::MAX);
-            async move { fair.lock().await.map(drop) }
-        });
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        let gives_up = fair.clone().wait(Duration::from_millis(50)).lock().await;
-        assert!(gives_up.is_err_and(|error| error.is_contention()));
-        assert!(!next.is_finished());
-        let reported = held.extend(Duration::MAX).await;
-        assert!(
-            matches!(reported, Err(Error::Invalid { what: "lease", .. })),
-            "{reported:?}"
-        );
-        held.unlock().await.unwrap();
-        soon("the next", next).await.unwrap().unwrap();
+fn endless() -> KeeperBuilder {
+    Keeper::builder()
+        .fair_grace(Duration::MAX)
+        .unreachable_after(Duration::MAX)
+}
 
-        let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
-        assert!(
-            matches!(reported, Err(Error::Invalid { what: "lease", .. })),
-            "{reported:?}"
-        );
-        let reported = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
-        assert!(
-            matches!(reported, Err(Error::Invalid { what: "lease", .. })),
-            "{reported:?}"
-        );
-        let slots = holder.semaphore("slots");
-        assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());
-        assert!(slots.try_set_permits_for(1, Duration::ZERO).await.is_err());
-        assert!(slots.set_permits(u32::MAX).await.is_err());
-        slots.add_permits(i32::MIN).await.unwrap();
-        slots.add_permits(i32::MIN).await.unwrap();
-        assert_eq!(slots.available_permits().await.unwrap(), 2 * i64::from(i32::MIN));
-        slots.set_permits(i32::MAX.cast_unsigned()).await.unwrap();
-        slots.add_permits(i32::MAX).await.unwrap();
-        assert_eq!(slots.drain_permits().await.unwrap(), 2 * i32::MAX.cast_unsigned());
-        assert!(slots.acquire_many(u32::MAX).await.is_err());
-        assert_eq!(slots.total_permits().await.unwrap(), 0);
-        let latch = holder.latch("latch");
-        assert!(latch.try_set_count(u32::MAX).await.unwrap());
-        assert_eq!(latch.count_down().await.unwrap(), u64::from(u32::MAX) - 1);
-        assert!(latch.remove().await.unwrap());
-        let waited = soon("a long wait", holder.latch("none").limit(Duration::MAX).wait()).await;
-        assert!(waited.is_ok(), "{waited:?}");
-        soon("the close", holder.close_within(Duration::MAX)).await;
-    }
+#[test(on = STAGES.in_virtual_time())]
+async fn a_short_wait_ends_behind_one_without_end(stage: Stage) {
+    let fair = stage.keeper_from(endless()).await.fair_mutex("fair");
+    let held = fair.lock().await.unwrap();
+    let next = fair.clone().wait(Duration::MAX);
+    let next = spawn(async move { next.lock().await });
+    tokio::time::sleep(ms(50)).await;
+    times_out(ms(50), fair.wait(ms(50)).lock()).await;
+    assert!(!next.is_finished());
+    held.unlock().await.unwrap();
+    drop(soon("the next", next).await.unwrap().unwrap());
+}
+
+/// Every engine treats infinite limits as very long ones.
+#[test(on = STAGES.shared_layer())]
+async fn limits_without_end_are_long_ones(stage: Stage) {
+    let holder = stage.keeper_from(endless()).await;
+    let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
+    let held = soon("the first", fair.lock()).await.unwrap();
+    let next = spawn(async move { fair.wait(Duration::MAX).lock().await.map(drop) });
+    until("a queue entry", async || {
+        holder.inspect("fair").await.unwrap().waiting.len() == 1
+    })
+    .await;
+    let reported = held.extend(Duration::MAX).await;
+    assert!(
+        matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+        "{reported:?}"
+    );
+    held.unlock().await.unwrap();
+    soon("the next", next).await.unwrap().unwrap();
+
+    let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
+    assert!(
+        matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+        "{reported:?}"
+    );
+    let reported = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
+    assert!(
+        matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+        "{reported:?}"
+    );
+    let slots = holder.semaphore("slots");
+    assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());
+    assert!(slots.try_set_permits_for(1, Duration::ZERO).await.is_err());
+    assert!(slots.set_permits(u32::MAX).await.is_err());
+    slots.add_permits(i32::MIN).await.unwrap();
+    slots.add_permits(i32::MIN).await.unwrap();
+    assert_eq!(slots.available_permits().await.unwrap(), 2 * i64::from(i32::MIN));
+    slots.set_permits(i32::MAX.cast_unsigned()).await.unwrap();
+    slots.add_permits(i32::MAX).await.unwrap();
+    assert_eq!(slots.drain_permits().await.unwrap(), 2 * i32::MAX.cast_unsigned());
+    assert!(slots.acquire_many(u32::MAX).await.is_err());
+    assert_eq!(slots.total_permits().await.unwrap(), 0);
+    let latch = holder.latch("latch");
+    assert!(latch.try_set_count(u32::MAX).await.unwrap());
+    assert_eq!(latch.count_down().await.unwrap(), u64::from(u32::MAX) - 1);
+    assert!(latch.remove().await.unwrap());
+    let waited = soon("a long wait", holder.latch("none").limit(Duration::MAX).wait()).await;
+    assert!(waited.is_ok(), "{waited:?}");
+    soon("the close", holder.close_within(Duration::MAX)).await;
 }

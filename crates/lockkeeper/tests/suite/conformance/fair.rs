@@ -6,10 +6,10 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
+use super::timing::{assert_just_expired, times_out};
+use super::{Stage, Stages};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -31,7 +31,7 @@ fn locking(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>>
     spawn(async move { mutex.lock().await })
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn a_fair_lock_excludes_and_frees(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("order:1").lock().await.unwrap();
@@ -41,7 +41,7 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
     ));
     assert!(
         matches!(second.mutex("order:1").try_lock().await, Err(Error::Busy { .. })),
-        "a plain mutex of this name is the same lock"
+        "two holders: a plain mutex of this name is the same lock"
     );
     let token = guard.token();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -102,16 +102,11 @@ async fn a_try_overtakes_nobody(stage: Stage) {
     .await;
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("timed").lock().await.unwrap();
-    let wait = stage.ms(200);
-    let error = second.fair_mutex("timed").wait(wait).lock().await.unwrap_err();
-    assert!(
-        matches!(&error, Error::TimedOut { waited, .. } if *waited >= wait),
-        "{error:?}"
-    );
+    times_out(ms(200), second.fair_mutex("timed").wait(ms(200)).lock()).await;
     queued(&first, "timed", 0).await;
     let behind = locking(&second, "timed");
     queued(&first, "timed", 1).await;
@@ -142,10 +137,10 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 }
 
 /// From redisson/redisson#3730.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = stage.ms(400);
+    let lease = ms(400);
     let started = Instant::now();
     let guard = first
         .fair_mutex("ends")
@@ -154,8 +149,7 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
         .await
         .unwrap();
     let next = soon("the next", second.fair_mutex("ends").lock()).await.unwrap();
-    let waited = started.elapsed();
-    assert!(waited >= lease && waited < lease * 4, "{waited:?}");
+    assert_just_expired(started, lease);
     assert!(matches!(guard.unlock().await, Err(Error::Lost(_))));
     assert_eq!(
         next.state(),
@@ -178,14 +172,12 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
 }
 
 /// The lock is held for longer than the grace period, so the waiter must keep extending its queue entry.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let grace = Duration::from_secs(2);
-    let (first, second) = (
-        stage.keeper_with_grace(grace).await,
-        stage.keeper_with_grace(grace).await,
-    );
-    let lease = Lease::renewed(stage.lasting(600));
+    let keeper = || stage.keeper_from(Keeper::builder().fair_grace(grace));
+    let (first, second) = (keeper().await, keeper().await);
+    let lease = Lease::renewed(ms(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
     let head = locking(&second, "long");
     let begun = queued(&first, "long", 1).await;
@@ -207,7 +199,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
 
 /// An entry expires at most one grace period per queue position after the lock does, however many waiters leave.
 /// From redisson/redisson#1104.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
@@ -219,7 +211,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
         callers.spawn(async move {
             for _ in 0..20 {
                 let wait = Duration::from_millis(20 + 7 * caller as u64);
-                assert!(mutex.clone().wait(wait).lock().await.is_err());
+                times_out(wait, mutex.clone().wait(wait).lock()).await;
             }
         });
     }
@@ -236,14 +228,14 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
 }
 
 /// Every caller lets its short lease expire instead of unlocking.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut guards = Vec::new();
     for number in 0..6 {
         let mutex = keepers[number % 2].fair_mutex("lapse");
-        let mutex = mutex.lease(Lease::fixed(stage.ms(300)));
+        let mutex = mutex.lease(Lease::fixed(ms(300)));
         let turns = Arc::clone(&served);
         guards.push(spawn(async move {
             let guard = mutex.lock().await.unwrap();
@@ -277,7 +269,7 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
         tasks.spawn(async move {
             for _ in 0..20 {
                 let guard = mutex.lock().await.unwrap();
-                assert!(!std::mem::replace(&mut counter.lock().unwrap().1, true), "two at once");
+                assert!(!std::mem::replace(&mut counter.lock().unwrap().1, true), "two holders");
                 tokio::task::yield_now().await;
                 {
                     let mut seen = counter.lock().unwrap();
@@ -326,7 +318,7 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     held.unlock().await.unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_fair_lock_has_no_plain_layout(stage: Stage) {
     let mutex = stage.keeper().await.fair_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.lock().await, "layout: a fair mutex");

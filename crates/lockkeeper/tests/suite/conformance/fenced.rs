@@ -1,9 +1,8 @@
 use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
+use super::{Stage, Stages};
 use crate::fixture::{soon, spawn};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
@@ -19,7 +18,7 @@ async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
             first.fenced_mutex("ledger").try_lock().await,
             Err(Error::Busy { .. })
         ));
-        assert!(last < Some(guard.token()), "{last:?} then {:?}", guard.token());
+        assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
         assert_eq!(first.inspect("ledger").await.unwrap().token, last);
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -35,19 +34,19 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
         let (mutex, other) = if round % 2 == 0 { (mutex, other) } else { (other, mutex) };
         let guard = mutex.lock().await.unwrap();
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
-        assert!(last < Some(guard.token()), "{last:?} then {:?}", guard.token());
+        assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
         guard.unlock().await.unwrap();
     }
 }
 
-#[test(on = STAGES.needing(&[Capability::FencedMutex]))]
+#[test(on = STAGES.needing(&[Capability::FencedMutex]).shared_layer())]
 async fn the_plain_layout_has_no_fenced_mutex(stage: Stage) {
     let mutex = stage.keeper().await.fenced_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.try_lock().await, "layout: a fenced mutex");
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.spin_mutex("spin").lock().await.unwrap();

@@ -1,19 +1,18 @@
 //! An operator releases semaphore permits by force.
 
-use lockkeeper::{Error, Lease, LossReason};
+use lockkeeper::{Error, HoldState, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{soon, spawn, until};
+use super::{Stage, Stages};
+use crate::fixture::{ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES)]
+#[test(on = STAGES.core())]
 async fn one_permit_is_released_by_its_id(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let semaphore = keeper.semaphore("one").lease(Lease::renewed(stage.ms(1_000)));
+    let semaphore = keeper.semaphore("one");
     semaphore.set_permits(2).await.unwrap();
     let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
     let waiting = {
@@ -23,7 +22,7 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
     let id = stuck.ids().next().unwrap().to_owned();
     assert_eq!(other.force_unlock_holder("one", &id).await, Ok(true));
     let permit = soon("the waiter's turn", waiting).await.unwrap().unwrap();
-    assert_eq!(soon("the loss", stuck.lost()).await, LossReason::GoneOnServer);
+
     assert_eq!(stuck.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
     assert_eq!(other.force_unlock_holder("one", &id).await, Ok(false), "once");
     assert_eq!(semaphore.acquired_permits().await, Ok(2));
@@ -35,16 +34,14 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
 #[test(on = STAGES)]
 async fn all_permits_are_released(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
-    let semaphore = keeper.semaphore("all").lease(Lease::renewed(stage.ms(1_000)));
+    let semaphore = keeper.semaphore("all");
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
     let one = semaphore.acquire().await.unwrap();
     assert_eq!(operator.force_unlock("all").await, Ok(true));
     assert_eq!(operator.force_unlock("all").await, Ok(false));
     assert_eq!(semaphore.available_permits().await, Ok(130));
-    for lost in [many.lost(), one.lost()] {
-        assert_eq!(soon("the loss", lost).await, LossReason::GoneOnServer);
-    }
+
     drop((many, one));
     let again = semaphore.acquire_many(130).await.unwrap();
     // Releases by the former holders must not add permits.
@@ -53,6 +50,23 @@ async fn all_permits_are_released(stage: Stage) {
     })
     .await;
     again.unlock().await.unwrap();
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn the_holders_of_released_permits_learn_of_it(stage: Stage) {
+    let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
+    let semaphore = keeper.semaphore("told").lease(Lease::renewed(ms(1_000)));
+    semaphore.set_permits(130).await.unwrap();
+    let many = semaphore.acquire_many(123).await.unwrap();
+    let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
+    let id = stuck.ids().next().unwrap();
+    assert_eq!(operator.force_unlock_holder("told", id).await, Ok(true));
+    assert_eq!(soon("the loss", stuck.lost()).await, LossReason::GoneOnServer);
+    assert_eq!([many.state(), kept.state()], [HoldState::Held, HoldState::Held]);
+    assert_eq!(operator.force_unlock("told").await, Ok(true));
+    for lost in [many.lost(), kept.lost()] {
+        assert_eq!(soon("the loss", lost).await, LossReason::GoneOnServer);
+    }
 }
 
 #[test(on = STAGES)]

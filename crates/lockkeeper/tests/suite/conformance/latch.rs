@@ -6,10 +6,10 @@ use futures_util::FutureExt;
 use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
 use tokio::task::JoinHandle;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{SOON, soon, spawn, until};
+use super::timing::times_out;
+use super::{Stage, Stages};
+use crate::fixture::{SOON, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -31,7 +31,7 @@ async fn set(latch: &CountDownLatch, count: u32) {
 }
 
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
-async fn all_sleep(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits: u64) {
+async fn all_wait(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits: u64) {
     if stage.has_sessions() {
         // The waiters of a process share their requests here, and one check is enough. This call runs after it.
         keeper.latch(name).count().await.unwrap();
@@ -45,7 +45,7 @@ async fn all_sleep(stage: &Stage, keeper: &Keeper, name: &str, before: u64, wait
     .await;
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("steps");
@@ -91,7 +91,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
             tokio::task::spawn_blocking(move || keeper.block_on(latch.wait()))
         })
         .collect();
-    all_sleep(&stage, &first, "all", before, 7).await;
+    all_wait(&stage, &first, "all", before, 7).await;
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
         assert_eq!(other.count_down().await, Ok(left));
@@ -128,29 +128,24 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     assert_eq!(latch.count().await, Ok(0));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let latch = first.latch("timed");
     set(&latch, 1).await;
-    let limit = stage.ms(200);
-    let refused = soon("a short wait", latch.clone().limit(limit).wait()).await;
-    assert!(
-        matches!(&refused, Err(Error::TimedOut { waited, .. }) if *waited >= limit),
-        "{refused:?}"
-    );
+    times_out(ms(200), latch.clone().limit(ms(200)).wait()).await;
     let before = first.round_trips();
     let long = spawn({
         let latch = latch.clone();
         async move { latch.limit(SOON).wait().await }
     });
-    all_sleep(&stage, &first, "timed", before, 1).await;
+    all_wait(&stage, &first, "timed", before, 1).await;
     second.latch("timed").count_down().await.unwrap();
     assert_eq!(soon("a long wait", long).await.unwrap(), Ok(LatchEnd::Open));
 }
 
 /// From redisson/redisson#4033.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
@@ -169,7 +164,7 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
     set(&latch, 3).await;
     let before = first.round_trips();
     let waits: Vec<_> = (0..3).map(|_| waiting(&latch)).collect();
-    all_sleep(&stage, &first, "removed", before, 3).await;
+    all_wait(&stage, &first, "removed", before, 3).await;
     assert_eq!(second.latch("removed").remove().await, Ok(true));
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Removed));
@@ -189,7 +184,7 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
         set(&other, 1).await;
         let before = first.round_trips();
         let wait = waiting(&latch);
-        all_sleep(&stage, &first, "again", before, 1).await;
+        all_wait(&stage, &first, "again", before, 1).await;
         if ended == LatchEnd::Open {
             assert_eq!(other.count_down().await, Ok(0));
         } else {
@@ -227,7 +222,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     assert_eq!(latch.count().await, Ok(1));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("a{b");
@@ -235,14 +230,14 @@ async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) 
     assert!(matches!(latch.wait().await, Err(Error::Invalid { what: "name", .. })));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn closing_ends_waits(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("closing");
     set(&latch, 1).await;
     let before = keeper.round_trips();
     let wait = waiting(&latch);
-    all_sleep(&stage, &keeper, "closing", before, 1).await;
+    all_wait(&stage, &keeper, "closing", before, 1).await;
     keeper.close().await;
     assert_eq!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed));
     assert_eq!(latch.count_down().await, Err(Error::Closed));

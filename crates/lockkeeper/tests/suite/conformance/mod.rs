@@ -1,6 +1,7 @@
 //! Behaviour that all engines and layouts share. Each case is written once and runs on every stage.
 //!
-//! On the embedded engine the cases run in virtual time, so they measure and wait by tokio's clock.
+//! On the models the cases run in virtual time, so they measure and wait by tokio's clock. A case that also runs on
+//! real servers waits for states, and none of its leases ends by itself. Only those in `real_clock` differ.
 
 mod any;
 mod barrier;
@@ -13,6 +14,7 @@ mod crowds;
 mod declared_permits;
 mod dropped;
 mod election;
+mod extending;
 mod extremes;
 mod fair;
 mod fenced;
@@ -26,6 +28,7 @@ mod mutex;
 mod numbers;
 mod order;
 mod ownership;
+mod real_clock;
 mod rwlock;
 mod rwlock_conversion;
 mod rwlock_fairness;
@@ -35,6 +38,7 @@ mod semaphore;
 mod semaphore_counts;
 mod table;
 mod thousands;
+mod timing;
 mod waiting;
 
 use lockkeeper::{Error, LossReason};

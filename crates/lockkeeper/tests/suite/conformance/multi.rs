@@ -6,9 +6,9 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, Token, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
-use super::Stage;
-use super::Stages;
-use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
+use super::timing::{cancel, times_out};
+use super::{Stage, Stages};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
 
@@ -40,7 +40,7 @@ pub(super) async fn waiting(
 #[test(on = STAGES.core())]
 async fn all_names_are_locked_and_freed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let several = first.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(10)));
+    let several = first.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.names().eq(NAMES));
@@ -71,7 +71,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     for caller in 0..10 {
         let mutex = keepers[caller % 2]
             .multi_mutex(NAMES)
-            .lease(Lease::fixed(Duration::from_secs(10)));
+            .lease(Lease::fixed(Duration::from_secs(60)));
         callers.spawn(async move { mutex.try_lock().await });
     }
     let outcomes = soon("all attempts", callers.join_all()).await;
@@ -79,7 +79,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     match taken.len() {
         1 => {}
         0 if stage.may_split() => {}
-        several => panic!("{several} have all"),
+        several => panic!("two holders or none: {several} have all"),
     }
     assert!(
         refused.iter().all(|refused| matches!(refused, Err(Error::Busy { .. }))),
@@ -106,7 +106,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
     let first = stage.keeper().await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
@@ -158,7 +158,7 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
         callers.spawn(async move {
             for _ in 0..10 {
                 let guard = mutex.lock().await.unwrap();
-                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
+                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two holders");
                 tokio::task::yield_now().await;
                 inside.fetch_sub(1, Ordering::SeqCst);
                 guard.unlock().await.unwrap();
@@ -222,7 +222,11 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
         .expect("everyone finishes");
     for position in 0..NAMES {
         let expected: u64 = all.iter().map(|taken| taken[position]).sum();
-        assert_eq!(counters[position].load(Ordering::Relaxed), expected, "name {position}");
+        assert_eq!(
+            counters[position].load(Ordering::Relaxed),
+            expected,
+            "two holders of name {position}"
+        );
     }
 }
 
@@ -244,7 +248,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
             assert_eq!((reported, guard.token(name)), (*name, Some(token)));
             assert!(
                 last[position] < Some(token),
-                "{name}: {:?} then {token:?}",
+                "token of {name}: {:?} then {token:?}",
                 last[position]
             );
             last[position] = Some(token);
@@ -266,26 +270,28 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
 }
 
 #[test(on = STAGES)]
-async fn a_wait_that_ends_or_is_dropped_holds_nothing(stage: Stage) {
+async fn a_dropped_wait_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
-    let wait = stage.ms(200);
-    let error = second.multi_mutex(NAMES).wait(wait).lock().await.unwrap_err();
-    assert!(
-        matches!(&error, Error::TimedOut { waited, name, .. } if *waited >= wait && name == "a, b, c"),
-        "{error:?}"
-    );
-    // `second` may still be subscribed, and would then be refused only once.
-    let third = stage.keeper().await;
-    let dropped = waiting(&third, &NAMES).await;
-    dropped.abort();
-    assert!(dropped.await.unwrap_err().is_cancelled());
+    cancel(waiting(&second, &NAMES).await).await;
     guard.unlock().await.unwrap();
     for name in NAMES {
         becomes_free(&first, name).await;
     }
     let guard = soon("all of them", first.multi_mutex(NAMES).lock()).await.unwrap();
     guard.unlock().await.unwrap();
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_wait_that_ends_holds_nothing(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let guard = first.mutex("b").lock().await.unwrap();
+    let reported = times_out(ms(200), second.multi_mutex(NAMES).wait(ms(200)).lock()).await;
+    assert_eq!(reported, "a, b, c");
+    guard.unlock().await.unwrap();
+    for name in NAMES {
+        becomes_free(&first, name).await;
+    }
 }
 
 #[test(on = STAGES)]
@@ -312,7 +318,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     assert!(second.inspect("b").await.unwrap().is_held());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn run_gives_the_tokens_and_frees(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = keeper.multi_mutex(["x", "y"]);

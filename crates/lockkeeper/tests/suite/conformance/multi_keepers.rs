@@ -10,10 +10,10 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::Stages;
 use super::capability::Capability;
 use super::multi::{NAMES, becomes_free, is_free};
-use super::{GONE, Stage};
+use super::timing::{let_others_run, times_out};
+use super::{GONE, Stage, Stages};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
@@ -29,11 +29,20 @@ fn spread(keepers: &[Keeper]) -> MultiLock {
     mutexes.fold(MultiLock::new(), MultiLock::mutex)
 }
 
+/// A writer, a reader, a permit and a fair mutex.
+pub(super) fn every_kind(keeper: &Keeper) -> MultiLock {
+    MultiLock::new()
+        .write(keeper.rwlock("write"))
+        .read(keeper.rwlock("read"))
+        .permit(keeper.semaphore("permit").permits(1))
+        .mutex(keeper.fair_mutex("fair"))
+}
+
 async fn is_awaited(keeper: &Keeper, name: &str) -> bool {
     !keeper.inspect(name).await.unwrap().waiting.is_empty()
 }
 
-#[test(on = STAGES.needing(&[Capability::OtherObjects]))]
+#[test(on = STAGES.needing(&[Capability::OtherObjects]).core())]
 async fn members_of_every_kind_are_held_together(stage: Stage) {
     let ([first, second, third], other) = keepers(&stage).await;
     let all = MultiLock::new()
@@ -61,7 +70,7 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
     assert!(tokens.iter().all(|(name, token)| again.token(name) > Some(*token)));
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let all = spread(&keepers);
@@ -77,13 +86,6 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
             assert!(is_free(&other, name).await);
         }
 
-        let limit = stage.ms(200);
-        let late = soon("a timeout", all.clone().wait(limit).lock()).await;
-        assert!(
-            matches!(late, Err(Error::TimedOut { waited, .. }) if waited >= limit),
-            "{late:?}"
-        );
-
         let (waiting, before) = (all.clone(), keeper.round_trips());
         let waiting = spawn(async move { waiting.lock().await });
         until("an attempt", async || keeper.round_trips() > before).await;
@@ -97,10 +99,19 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
+async fn a_wait_for_any_member_ends_on_time(stage: Stage) {
+    let (keepers, other) = keepers(&stage).await;
+    for busy in NAMES {
+        let _blocker = soon("the blocker", other.mutex(busy).lock()).await.unwrap();
+        times_out(ms(200), spread(&keepers).wait(ms(200)).lock()).await;
+    }
+}
+
+#[test(on = STAGES.in_virtual_time())]
 async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
-    let all = spread(&keepers).lease(Lease::renewed(stage.ms(1_500)));
+    let all = spread(&keepers).lease(Lease::renewed(ms(1_500)));
     let (started, has_started) = oneshot::channel();
     let work = spawn(async move {
         all.carry(async |hold| {
@@ -119,7 +130,7 @@ async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let fixed = |seconds| Lease::fixed(Duration::from_secs(seconds));
@@ -136,7 +147,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
     assert!(guard.remaining() > Duration::from_secs(12));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let (all, blocker) = (spread(&keepers), other.mutex("c").lock().await.unwrap());
@@ -156,7 +167,7 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
     drop(soon("all of them", all.lock()).await.unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.load())]
 async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
     let (inside, mut callers) = (Arc::new(tokio::sync::Mutex::new(())), Vec::new());
     for caller in 0..6 {
@@ -169,12 +180,14 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
         let (both, inside) = (MultiLock::new().mutex(first).mutex(second), Arc::clone(&inside));
         callers.extend([(both.clone(), Arc::clone(&inside)), (both, inside)]);
     }
+    let other = stage.keeper().await;
     let rounds = callers.into_iter().map(|(both, inside)| {
+        let other = other.clone();
         spawn(async move {
             for _ in 0..5 {
                 let work = async |_| {
-                    let _alone = inside.try_lock().expect("one holder");
-                    sleep(ms(1)).await;
+                    let _alone = inside.try_lock().expect("never two holders");
+                    let_others_run(&other).await;
                 };
                 both.run(work).await.unwrap();
             }
@@ -186,7 +199,7 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
 }
 
 /// A fair mutex with a queue refuses every attempt that does not wait.
-#[test(on = STAGES.needing(&[Capability::OtherObjects]))]
+#[test(on = STAGES.needing(&[Capability::OtherObjects]).in_virtual_time())]
 async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
@@ -230,7 +243,7 @@ async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
     becomes_free(&first, "b").await;
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn members_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let (before, one) = (keeper.round_trips(), || MultiLock::new().mutex(keeper.mutex("a")));
@@ -240,6 +253,7 @@ async fn members_are_checked_before_anything_is_sent(stage: Stage) {
         (one().write(keeper.rwlock("a")), "\"a\" is in the multi lock twice"),
         (hundred.read(keeper.rwlock("a")), "at most 100 names, not 101"),
         (one().mutex(keeper.mutex("")), "name: it is empty"),
+        // untimed: the lease is refused.
         (one().mutex(keeper.mutex("b").lease(Lease::fixed(ms(1)))), "lease"),
         (one().permit(keeper.semaphore("b").permits(0)), "semaphore argument"),
     ] {

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 
-use super::Stages;
 use super::multi::{NAMES, becomes_free, is_free, waiting};
-use super::{GONE, Stage};
-use crate::fixture::soon;
+use super::{GONE, Stage, Stages};
+use crate::fixture::{ms, soon};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
 
@@ -21,10 +20,10 @@ async fn a_dropped_guard_frees_all(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = stage.ms(1_000);
+    let lease = ms(1_000);
     let renewed = first
         .multi_mutex(["a", "b"])
         .lease(Lease::renewed(lease))
@@ -45,7 +44,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
         becomes_free(&second, name).await;
     }
     tokio::time::sleep(lease * 2).await;
-    assert!(!matches!(renewed.state(), HoldState::Lost(_)), "{:?}", renewed.state());
+    assert_eq!(renewed.state(), HoldState::Held);
     assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
     assert!(matches!(
@@ -57,21 +56,21 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
 #[test(on = STAGES)]
 async fn extending_lengthens_all(stage: Stage) {
     let keeper = stage.keeper().await;
-    let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(2)));
+    let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(30)));
     let guard = mutex.lock().await.unwrap();
-    guard.extend(Duration::from_secs(60)).await.unwrap();
-    assert!(guard.remaining() > Duration::from_secs(50));
+    guard.extend(Duration::from_secs(90)).await.unwrap();
+    assert!(guard.remaining() > Duration::from_secs(60));
     for name in NAMES {
         let found = keeper.inspect(name).await.unwrap();
-        stage.check_ttl(found.holders[0].time_left, Duration::from_secs(50)..);
+        stage.check_ttl(found.holders[0].time_left, Duration::from_secs(60)..);
     }
     guard.unlock().await.unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(stage.ms(900));
+    let lease = Lease::renewed(ms(900));
     let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
     assert!(second.force_unlock("b").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
@@ -91,12 +90,8 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
         let guard = first.multi_mutex(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
-        let error = guard.unlock().await.unwrap_err();
-        assert_eq!(error, GONE);
+        assert_eq!(guard.unlock().await, Err(GONE));
         for name in NAMES {
-            if error != Error::Lost(LossReason::GoneOnServer) && name != missing {
-                becomes_free(&second, name).await;
-            }
             assert_eq!(
                 is_free(&second, name).await,
                 name != missing,

@@ -6,9 +6,9 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::Instant;
 
-use super::Stages;
-use super::{GONE, Stage};
-use crate::fixture::{SOON, soon};
+use super::timing::{assert_just_expired, times_out};
+use super::{GONE, Stage, Stages};
+use crate::fixture::{SOON, ms, soon};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
@@ -18,13 +18,23 @@ async fn locks_excludes_and_frees(stage: Stage) {
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert_eq!(guard.name(), "order:1001");
     assert_eq!(guard.state(), HoldState::Held);
-    assert!(guard.remaining() > Duration::from_secs(25) && guard.remaining() < Duration::from_secs(30));
+    assert!(guard.remaining() > SOON && guard.remaining() < Duration::from_secs(30));
     for other in [&first, &second] {
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let guard = soon("the freed lock", second.try_lock()).await.unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_new_hold_has_its_whole_lease(stage: Stage) {
+    let (keeper, lease) = (stage.keeper().await, Duration::from_secs(30));
+    let guard = stage.mutex(&keeper, "new").lock().await.unwrap();
+    // Less the drift allowance and the margin.
+    assert_eq!(guard.remaining(), lease - ms(302 + 1_000));
+    let found = keeper.inspect("new").await.unwrap();
+    stage.check_ttl(found.holders[0].time_left, lease..=lease);
 }
 
 #[test(on = STAGES.core())]
@@ -34,7 +44,7 @@ async fn tokens_rise_across_processes(stage: Stage) {
     for round in 0..20 {
         let mutex = if round % 3 == 0 { &second } else { &first };
         let guard = mutex.lock().await.unwrap();
-        assert!(last < Some(guard.token()), "{last:?} then {:?}", guard.token());
+        assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
         guard.unlock().await.unwrap();
     }
@@ -88,18 +98,17 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
             }
         }
     }
-    assert_eq!(counter.load(Ordering::Relaxed), 16 * 25);
+    assert_eq!(counter.load(Ordering::Relaxed), 16 * 25, "two holders");
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     let (first, second) = stage.two("fixed").await;
     let started = Instant::now();
-    let guard = first.lease(Lease::fixed(stage.ms(300))).lock().await.unwrap();
+    let guard = first.lease(Lease::fixed(ms(300))).lock().await.unwrap();
     let lost = guard.lost();
     let next = soon("the lock after its lease", second.lock()).await.unwrap();
-    let waited = started.elapsed();
-    assert!(waited > stage.ms(300) && waited < stage.ms(1500), "{waited:?}");
+    assert_just_expired(started, ms(300));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
     assert_eq!(guard.remaining(), Duration::ZERO);
     assert_eq!(soon("the loss", lost).await, LossReason::DeadlinePassed);
@@ -113,32 +122,32 @@ async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
-    let lease = Lease::renewed(stage.ms(900));
+    let lease = Lease::renewed(ms(900));
     let guard = first.lease(lease).lock().await.unwrap();
-    let refused = second.wait(stage.ms(2000)).lock().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-    assert_ne!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    times_out(ms(2_000), second.wait(ms(2_000)).lock()).await;
+    assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn extending_keeps_a_fixed_lease(stage: Stage) {
     let (first, second) = stage.two("extended").await;
-    let lease = stage.lasting(400);
+    let lease = ms(400);
     let guard = first.lease(Lease::fixed(lease)).lock().await.unwrap();
     for _ in 0..4 {
-        tokio::time::sleep(lease / 3).await;
+        tokio::time::sleep(ms(150)).await;
         guard.extend(lease).await.unwrap();
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
     }
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
     guard.extend(Duration::from_secs(60)).await.unwrap();
-    assert!(guard.remaining() > Duration::from_secs(50));
+    let trusted = Duration::from_secs(60) - ms(602 + 1_000);
+    assert_eq!(guard.remaining(), trusted);
     guard.extend(Duration::from_secs(1)).await.unwrap();
-    assert!(guard.remaining() > Duration::from_secs(50), "never shortened");
+    assert_eq!(guard.remaining(), trusted, "never shortened");
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
@@ -165,21 +174,13 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
         .unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn max_hold_ends_a_renewed_lease(stage: Stage) {
     let (first, second) = stage.two("hung").await;
-    // Long enough to survive a stall of the machine, so that only `max_hold` ends the hold.
-    let lease = Lease::renewed(Duration::from_millis(1500));
-    let guard = first
-        .lease(lease)
-        .max_hold(Duration::from_millis(2500))
-        .lock()
-        .await
-        .unwrap();
-    assert_eq!(
-        soon("the end of the hold", guard.lost()).await,
-        LossReason::MaxHoldReached
-    );
+    let (hung, started) = (first.lease(Lease::renewed(ms(300))).max_hold(ms(700)), Instant::now());
+    let guard = hung.lock().await.unwrap();
+    let reason = soon("the end of the hold", guard.lost()).await;
+    assert_eq!((reason, started.elapsed()), (LossReason::MaxHoldReached, ms(700)));
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }
 
@@ -198,7 +199,7 @@ async fn inspection_reports_the_holder(stage: Stage) {
         panic!("{held:?}")
     };
     assert_eq!((holder.owner.as_str(), holder.holds), (guard.owner(), 1));
-    stage.check_ttl(holder.time_left, Duration::from_secs(28)..);
+    stage.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
     guard.unlock().await.unwrap();
     assert!(!other.inspect("seen").await.unwrap().is_held());
 }
@@ -227,24 +228,24 @@ async fn closing_frees_what_is_held(stage: Stage) {
     ));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn run_returns_the_value_and_releases(stage: Stage) {
     let (first, second) = stage.two("run").await;
     let token = first.run(|hold| async move { hold.token() }).await.unwrap();
     assert!(second.try_lock().await.unwrap().token() > token);
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     let (first, _) = stage.two("run-lost").await;
     let ran = first
-        .lease(Lease::fixed(stage.ms(200)))
+        .lease(Lease::fixed(ms(200)))
         .run(|_| std::future::pending::<()>())
         .await;
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
@@ -255,6 +256,7 @@ async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
         Duration::from_millis(20),
         Duration::MAX,
     ] {
+        // untimed: the lease is refused.
         let refused = mutex.clone().lease(Lease::renewed(lease)).lock().await;
         assert!(
             matches!(refused, Err(Error::Invalid { what: "lease", .. })),

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, ObjectKind, Unlocked};
 
-use super::Stage;
+use super::capability::Capability;
+use super::{Stage, Stages};
+use crate::fixture::SOON;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Number {
@@ -14,8 +16,6 @@ enum Number {
     Counting,
     Latch,
 }
-use super::Stages;
-use super::capability::Capability;
 use Number::{Counting, Latch, Semaphore};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
@@ -126,7 +126,7 @@ impl Number {
     }
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn calls_of_another_kind_are_refused_and_change_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     for there in offered(&stage, ALL) {
@@ -187,7 +187,7 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
     for there in ALL {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
-        let mutex = keeper.mutex(name).layout(Layout::Plain).wait(Duration::from_secs(5));
+        let mutex = keeper.mutex(name).layout(Layout::Plain).wait(SOON);
         for refused in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
             let Err(Error::WrongKind { found, .. }) = &refused else {
                 panic!("{there:?}: {refused:?}");

@@ -4,9 +4,8 @@ use std::pin::Pin;
 
 use lockkeeper::{Error, Keeper};
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
+use super::{Stage, Stages};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 

@@ -3,30 +3,26 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::Stage;
-use super::Stages;
-use crate::fixture::{soon, spawn};
+use super::timing::blocked;
+use super::{Stage, Stages};
+use crate::fixture::{ms, soon, spawn};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
 /// Two tasks of one thread are separate callers, and any task may release a guard.
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn ownership_belongs_to_the_guard(stage: Stage) {
-    let (first, second) = stage.two("owned").await;
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let (first, second) = (stage.mutex(&keeper, "owned"), stage.mutex(&other, "owned"));
     let guard = first.lock().await.unwrap();
-    let waiting = spawn({
-        let first = first.clone();
-        async move { first.lock().await }
-    });
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(!waiting.is_finished());
+    let waiting = blocked(&keeper, async move { first.lock().await }).await;
     spawn(guard.unlock()).await.unwrap().unwrap();
     let guard = soon("the task that waited", waiting).await.unwrap().unwrap();
     std::thread::spawn(move || drop(guard)).join().unwrap();
     drop(soon("the lock dropped by a plain thread", second.lock()).await.unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_scope_reenters_what_it_holds(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "scoped");
@@ -50,7 +46,7 @@ async fn a_scope_reenters_what_it_holds(stage: Stage) {
     drop(soon("the lock after its scope", mutex.try_lock()).await.unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_guard_outlives_its_scope(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "moved");
@@ -61,13 +57,13 @@ async fn a_guard_outlives_its_scope(stage: Stage) {
     drop(soon("the lock given up elsewhere", mutex.try_lock()).await.unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let short = stage
         .mutex(&keeper, "inner")
-        .lease(Lease::fixed(Duration::from_secs(5)));
-    let long = short.clone().lease(Lease::fixed(Duration::from_secs(6)));
+        .lease(Lease::fixed(Duration::from_secs(50)));
+    let long = short.clone().lease(Lease::fixed(Duration::from_secs(60)));
     let endless = short.clone().lease(Lease::default());
     let scope = Scope::new();
     let _outer = scope.lock(&short).await.unwrap();
@@ -77,10 +73,10 @@ async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_lost_hold_is_never_entered_again(stage: Stage) {
     let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "gone").lease(Lease::fixed(stage.ms(200)));
+    let mutex = stage.mutex(&keeper, "gone").lease(Lease::fixed(ms(200)));
     let scope = Scope::new();
     let outer = scope.lock(&mutex).await.unwrap();
     soon("the end of the lease", outer.lost()).await;

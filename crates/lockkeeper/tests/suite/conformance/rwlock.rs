@@ -1,11 +1,11 @@
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Lease, ObjectKind, RwLock, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, RwLock, Unlocked};
 use tokio::time::Instant;
 
-use super::Stages;
 use super::capability::Capability;
-use super::{GONE, Stage};
+use super::timing::{assert_just_expired, times_out};
+use super::{GONE, Stage, Stages};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
@@ -35,12 +35,19 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
     let writer = second.try_write().await.unwrap();
     for lock in [&first, &second] {
         assert!(is_busy(&lock.try_write().await) && is_busy(&lock.try_read().await));
-        let waited = lock.clone().wait(stage.ms(100)).read().await;
-        assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     }
     assert!(first.try_read().await.is_err());
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
     first.try_read().await.unwrap().unlock().await.unwrap();
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_reader_behind_a_writer_gives_up_on_time(stage: Stage) {
+    let (first, second) = two(&stage, "prices").await;
+    let _writer = second.write().await.unwrap();
+    for lock in [first, second] {
+        times_out(ms(100), lock.wait(ms(100)).read()).await;
+    }
 }
 
 #[test(on = STAGES)]
@@ -84,44 +91,45 @@ async fn a_writer_waits_for_the_last_reader(stage: Stage) {
 }
 
 /// A dead reader's short lease does not shorten another reader's lease. From redisson/redisson#2144.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     let (first, second) = two(&stage, "leases").await;
     let started = Instant::now();
     // Fixed leases that are never released simulate dead holders.
     let _long = first.clone().lease(Lease::fixed(ms(1500))).read().await.unwrap();
-    let _short = second.clone().lease(Lease::fixed(stage.ms(200))).read().await.unwrap();
+    let _short = second.clone().lease(Lease::fixed(ms(200))).read().await.unwrap();
     let waiting = second.write();
     let writer = soon("the end of the longer lease", waiting).await.unwrap();
-    let waited = started.elapsed();
-    assert!(waited >= ms(1500), "{waited:?}");
+    assert_just_expired(started, ms(1500));
     writer.unlock().await.unwrap();
 }
 
 /// When a reader with a long lease releases, the hash's TTL falls to the remaining dead reader's lease.
 /// From redisson/redisson#2144.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
-    let _dead = first.clone().lease(Lease::fixed(stage.ms(600))).read().await.unwrap();
+    let started = Instant::now();
+    let _dead = first.clone().lease(Lease::fixed(ms(600))).read().await.unwrap();
     let alive = second.read().await.unwrap();
     alive.unlock().await.unwrap();
     assert!(is_busy(&second.try_write().await), "the dead reader's lease is kept");
     let writer = soon("the end of the dead reader's lease", second.write())
         .await
         .unwrap();
+    assert_just_expired(started, ms(600));
     writer.unlock().await.unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_dead_writer_costs_its_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let started = Instant::now();
-    let _dead = first.clone().lease(Lease::fixed(stage.ms(500))).write().await.unwrap();
+    let _dead = first.clone().lease(Lease::fixed(ms(500))).write().await.unwrap();
     let readers = [spawn(read(first)), spawn(read(second))];
     for reader in readers {
         let reader = soon("the end of the writer's lease", reader).await.unwrap();
-        assert!(started.elapsed() >= stage.ms(500));
+        assert_just_expired(started, ms(500));
         reader.unlock().await.unwrap();
     }
 }
@@ -130,10 +138,10 @@ pub(super) async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
     lock.read().await.unwrap()
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn every_hold_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "renewed").await;
-    let lease = Lease::renewed(stage.ms(900));
+    let lease = Lease::renewed(ms(900));
     let mut readers = Vec::new();
     for _ in 0..5 {
         let keeper = stage.keeper().await;
@@ -144,9 +152,9 @@ async fn every_hold_is_renewed(stage: Stage) {
     }
     let writer = first.lease(lease).write().await.unwrap();
     let started = Instant::now();
-    while started.elapsed() < stage.ms(2000) {
+    while started.elapsed() < ms(2000) {
         assert!(is_busy(&second.try_read().await));
-        assert!(readers.iter().all(|reader| reader.remaining() > Duration::ZERO));
+        assert!(readers.iter().all(|reader| reader.state() == HoldState::Held));
         tokio::time::sleep(ms(50)).await;
     }
     for reader in readers {
@@ -174,7 +182,7 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
             0 => lock.read().await.unwrap().try_upgrade().await.unwrap(),
             _ => lock.write().await.unwrap(),
         };
-        assert!(last < Some(writer.token()), "{last:?} then {:?}", writer.token());
+        assert!(last < Some(writer.token()), "token {last:?} then {:?}", writer.token());
         last = Some(writer.token());
         let reader = writer.downgrade().await.unwrap();
         assert_eq!(reader.handle().token().get(), 0);
@@ -220,7 +228,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     let (first, second) = two(&stage, "force").await;
     let operator = stage.keeper().await;
     assert_eq!(operator.force_unlock("force").await, Ok(false));
-    let first = first.lease(Lease::fixed(Duration::from_secs(20)));
+    let first = first.lease(Lease::fixed(Duration::from_secs(60)));
     let (one, other) = (first.read().await.unwrap(), first.read().await.unwrap());
     assert_eq!(operator.force_unlock_holder("force", one.owner()).await, Ok(true));
     assert_eq!(operator.force_unlock_holder("force", one.owner()).await, Ok(false));
@@ -244,16 +252,15 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     let (first, second) = two(&stage, "extended").await;
-    let short = first.clone().lease(Lease::fixed(stage.ms(300)));
+    let short = first.clone().lease(Lease::fixed(ms(300)));
     let (one, another) = (short.read().await.unwrap(), short.read().await.unwrap());
     one.extend(Duration::from_secs(20)).await.unwrap();
     assert!(one.remaining() > Duration::from_secs(15));
-    assert!(another.remaining() < stage.ms(300), "each by itself");
-    let waited = second.clone().wait(stage.ms(700)).write().await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+    assert!(another.remaining() < ms(300), "each by itself");
+    times_out(ms(700), second.clone().wait(ms(700)).write()).await;
     assert_eq!(one.unlock().await, Ok(Unlocked::Freed));
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
@@ -262,18 +269,18 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
 async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     let (first, second) = two(&stage, "shown").await;
     let keeper = stage.keeper().await;
-    let long = first.clone().lease(Lease::fixed(Duration::from_secs(60)));
-    let short = second.clone().lease(Lease::fixed(Duration::from_secs(20)));
+    let long = first.clone().lease(Lease::fixed(Duration::from_secs(100)));
+    let short = second.clone().lease(Lease::fixed(Duration::from_secs(50)));
     let readers = [long.read().await.unwrap(), short.read().await.unwrap()];
     let found = keeper.inspect("shown").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::RwLock));
-    for (reader, seconds) in readers.iter().zip([60, 20]) {
+    for (reader, seconds) in readers.iter().zip([100, 50]) {
         let holder = found.holders.iter().find(|holder| holder.owner == reader.owner());
         let holder = holder.expect("each reader");
         assert!(!holder.writes && holder.holds == 1);
         stage.check_ttl(
             holder.time_left,
-            Duration::from_secs(seconds - 10)..=Duration::from_secs(seconds),
+            Duration::from_secs(seconds - 20)..=Duration::from_secs(seconds),
         );
     }
     let writing = spawn(async move { second.write().await.unwrap() });
@@ -310,7 +317,7 @@ async fn dropping_guards_frees(stage: Stage) {
         .unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.load())]
 async fn many_processes_read_and_write_at_random(stage: Stage) {
     let mut tasks = Vec::new();
     let written = std::sync::Arc::new(std::sync::Mutex::new((0_u32, 0_u32)));
@@ -328,7 +335,7 @@ async fn many_processes_read_and_write_at_random(stage: Stage) {
                 } else {
                     let guard = lock.read().await.unwrap();
                     let (one, other) = *written.lock().unwrap();
-                    assert_eq!(one, other, "a writer beside a reader");
+                    assert_eq!(one, other, "a writer overlaps a reader");
                     guard.unlock().await.unwrap();
                 }
             }

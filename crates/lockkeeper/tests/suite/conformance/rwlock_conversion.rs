@@ -5,15 +5,14 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 use tokio::time::Instant;
 
-use super::Stages;
 use super::capability::Capability;
 use super::rwlock::{is_busy, read, two, waits};
-use super::{GONE, Stage};
+use super::{GONE, Stage, Stages};
 use crate::fixture::{ms, soon, spawn};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
     let writer = first.write().await.unwrap();
@@ -24,7 +23,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     waits(&stage.keeper().await, "down", 1).await;
     let reader = writer.downgrade().await.unwrap();
     assert_eq!(reader.state(), HoldState::Held);
-    assert!(is_busy(&first.try_write().await), "it reads");
+    assert!(is_busy(&first.try_write().await), "a writer overlaps a reader");
     assert!(is_busy(&first.try_read().await), "a writer waits");
     reader.unlock().await.unwrap();
     let writer = soon("the writer behind", writing).await.unwrap().unwrap();
@@ -40,16 +39,16 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
 }
 
 /// A downgraded hold is renewed as a read hold. From redisson/redisson#4217.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
-    let lease = stage.lasting(400);
+    let lease = ms(400);
     let writer = first.lease(Lease::renewed(lease)).write().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
     let started = Instant::now();
-    while started.elapsed() < lease * 3 / 2 {
+    while started.elapsed() < ms(1_400) {
         assert!(is_busy(&second.try_write().await));
-        assert_ne!(reader.remaining(), Duration::ZERO);
+        assert_eq!(reader.state(), HoldState::Held);
         tokio::time::sleep(ms(50)).await;
     }
     assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
@@ -57,19 +56,19 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
 }
 
 /// A sole reader need not wait for itself. From redisson/redisson#4796.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
-    let lease = stage.lasting(400);
+    let lease = ms(400);
     let reader = first.lease(Lease::renewed(lease)).read().await.unwrap();
     let view = reader.handle();
     let writer = reader.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
     assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");
     let started = Instant::now();
-    while started.elapsed() < lease * 3 / 2 {
+    while started.elapsed() < ms(1_000) {
         assert!(is_busy(&second.try_read().await));
-        assert_ne!(writer.remaining(), Duration::ZERO);
+        assert_eq!(writer.state(), HoldState::Held);
         tokio::time::sleep(ms(50)).await;
     }
     let reader = writer.downgrade().await.unwrap();
@@ -82,25 +81,37 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
 #[test(on = STAGES)]
 async fn two_readers_cannot_both_become_writers(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
-    let lease = Lease::renewed(stage.lasting(400));
-    let one = first.lease(lease).read().await.unwrap();
-    let another = second.clone().lease(lease).read().await.unwrap();
+
+    let one = first.read().await.unwrap();
+    let another = second.read().await.unwrap();
     let (one, another) = soon("both to be refused", async {
         tokio::join!(one.try_upgrade(), another.try_upgrade())
     })
     .await;
     let (Err((one, error)), Err((another, other_error))) = (one, another) else {
-        panic!("two readers beside each other");
+        panic!("a writer overlaps a reader");
     };
     for error in [error, other_error] {
         assert!(matches!(error, Error::Busy { .. }), "{error:?}");
         assert!(error.is_contention());
     }
-    // Both still read, and are renewed.
-    tokio::time::sleep(lease.duration() * 3 / 2).await;
+    // Both still read.
     assert!(is_busy(&second.try_write().await));
     assert_eq!(another.unlock().await, Ok(Unlocked::Freed));
     let writer = one.try_upgrade().await.unwrap();
+    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_reader_is_still_renewed_after_a_refused_upgrade(stage: Stage) {
+    let (first, second) = two(&stage, "up").await;
+    let reader = first.lease(Lease::renewed(ms(400))).read().await.unwrap();
+    let other = second.read().await.unwrap();
+    let (reader, _) = reader.try_upgrade().await.unwrap_err();
+    other.unlock().await.unwrap();
+    tokio::time::sleep(ms(700)).await;
+    assert!(is_busy(&second.try_write().await));
+    let writer = reader.try_upgrade().await.unwrap();
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
@@ -108,7 +119,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
 async fn a_lost_hold_is_not_converted(stage: Stage) {
     let (first, second) = two(&stage, "lost").await;
     let operator = stage.keeper().await;
-    let lease = Lease::fixed(Duration::from_secs(20));
+    let lease = Lease::fixed(Duration::from_secs(60));
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let writer = second.write().await.unwrap();
@@ -122,14 +133,14 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
     let (first, _) = two(&stage, "longest").await;
-    let longest = stage.ms(700);
+    let (longest, started) = (ms(700), Instant::now());
     let reader = first.max_hold(longest).read().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
-    assert!(reader.remaining() <= longest);
+    assert_eq!(reader.remaining(), longest);
     let reason = soon("its longest time", reader.lost()).await;
-    assert_eq!(reason, LossReason::MaxHoldReached);
+    assert_eq!((reason, started.elapsed()), (LossReason::MaxHoldReached, longest));
 }

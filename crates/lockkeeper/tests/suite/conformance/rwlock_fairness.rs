@@ -4,32 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Polling, RwLock};
+use lockkeeper::{Polling, RwLock};
 use tokio::task::JoinHandle;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
+use super::rwlock::{is_busy, waits};
+use super::timing::times_out;
+use super::{Stage, Stages};
 use crate::fixture::{ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-fn is_busy<T>(result: &Result<T, Error>) -> bool {
-    matches!(result, Err(Error::Busy { .. }))
-}
-
-/// Waits until `wanted` writers are registered as waiting.
-async fn notices(keeper: &Keeper, name: &str, wanted: usize) {
-    until("the writers' notices", async || {
-        let waiting = keeper.inspect(name).await.unwrap().waiting.len();
-        if waiting == wanted { Ok(()) } else { Err(waiting) }
-    })
-    .await;
-}
-
 /// Checks the documented bound. Only two groups of readers may overtake a registered writer: those with a request in
 /// flight, and once those that have waited for over a second.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
@@ -98,7 +86,7 @@ fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) 
 
 /// Checks the documented bound. After its first second, a reader waits only for the current holders and two more
 /// writers.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     let mut locks = Vec::new();
     for _ in 0..4 {
@@ -119,13 +107,11 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
                 (writes.load(Ordering::SeqCst), guard)
             }
         });
-        // On a busy machine a late signal may cost one more round.
-        let late = tokio::time::sleep(ms(1_200));
-        late.await;
+        tokio::time::sleep(ms(1_000)).await;
         let before = writes.load(Ordering::SeqCst);
         let (at_entry, guard) = soon("the reader", reading).await.unwrap();
         let passed = at_entry.saturating_sub(before);
-        assert!(passed <= 12, "{passed} writers came in before the reader");
+        assert!(passed <= 2, "{passed} writers came in before the reader");
         guard.unlock().await.unwrap();
     }
     over.store(true, Ordering::SeqCst);
@@ -143,32 +129,31 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
         let lock = second.rwlock("past");
         async move { lock.write().await }
     });
-    notices(&first, "past", 1).await;
+    waits(&first, "past", 1).await;
     assert!(is_busy(&lock.try_read().await) && is_busy(&second.rwlock("past").try_read().await));
     assert!(is_busy(&lock.clone().wait(Duration::ZERO).read().await));
-    let refused = lock.clone().wait(stage.ms(200)).read().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+
     reader.unlock().await.unwrap();
     let writer = soon("the writer", writing).await.unwrap().unwrap();
     writer.unlock().await.unwrap();
     drop(lock.try_read().await.unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
     let writing = spawn({
-        let lock = second.rwlock("given up").wait(stage.ms(600));
-        async move { lock.write().await }
+        let lock = second.rwlock("given up").wait(ms(600));
+        async move { times_out(ms(600), lock.write()).await }
     });
-    notices(&first, "given up", 1).await;
+    waits(&first, "given up", 1).await;
+    times_out(ms(200), lock.clone().wait(ms(200)).read()).await;
     let waiting = spawn(async move { lock.read().await });
-    let refused = writing.await.unwrap();
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    writing.await.unwrap();
     drop(soon("the reader behind", waiting).await.unwrap().unwrap());
-    notices(&first, "given up", 0).await;
+    waits(&first, "given up", 0).await;
 }
 
 #[test(on = STAGES)]
@@ -180,15 +165,15 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
         let lock = second.rwlock("dropped");
         async move { lock.write().await }
     });
-    notices(&first, "dropped", 1).await;
+    waits(&first, "dropped", 1).await;
     writing.abort();
     drop(soon("the reader behind", lock.read()).await.unwrap());
-    notices(&first, "dropped", 0).await;
+    waits(&first, "dropped", 0).await;
     assert!(is_busy(&second.rwlock("dropped").try_write().await));
 }
 
 /// A reader that has waited for over a second, and has retried since, enters between two writers.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();
@@ -201,7 +186,7 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
             guard.unlock().await.unwrap();
         }
     });
-    notices(&first, "between", 1).await;
+    waits(&first, "between", 1).await;
     let reader = spawn({
         let lock = third.rwlock("between").polling(Polling::every(ms(5)));
         let order = Arc::clone(&order);
@@ -213,11 +198,7 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     });
     // Let the reader wait long enough to get priority.
     tokio::time::sleep(ms(1_300)).await;
-    if !stage.has_sessions() {
-        // The second request shows that the first was answered.
-        let before = third.round_trips();
-        until("a retry with priority", async || third.round_trips() >= before + 2).await;
-    }
+
     writer.unlock().await.unwrap();
     soon("the reader", reader).await.unwrap();
     soon("the next writer", next).await.unwrap();

@@ -6,20 +6,16 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::Stage;
-use super::Stages;
 use super::blocking::Pair;
 use super::capability::Capability;
+use super::rwlock::is_busy;
+use super::{Stage, Stages};
 use crate::fixture::{SOON, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-fn is_busy<T>(result: &Result<T, Error>) -> bool {
-    matches!(result, Err(Error::Busy { .. }))
-}
-
 /// A writer may also read. From redisson/redisson#4796.
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let lock = keeper.rwlock("inside");
@@ -41,7 +37,7 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
 }
 
 /// From redisson/redisson#4796.
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("itself");
@@ -55,7 +51,7 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let lock = keeper.rwlock("deep");
@@ -73,7 +69,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
     drop(soon("the writer", writing).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn shared_holds_are_not_converted(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("shared");
@@ -95,14 +91,14 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn another_scope_is_a_stranger(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("out");
-    let longer = lock.clone().lease(Lease::fixed(Duration::from_secs(60)));
+    let longer = lock.clone().lease(Lease::fixed(Duration::from_secs(90)));
     let scope = Scope::new();
     let outer = scope
-        .write(&lock.clone().lease(Lease::fixed(Duration::from_secs(20))))
+        .write(&lock.clone().lease(Lease::fixed(Duration::from_secs(60))))
         .await
         .unwrap();
     let refused = scope.read(&longer).await;
@@ -113,7 +109,7 @@ async fn another_scope_is_a_stranger(stage: Stage) {
     assert_eq!(outer.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn threads_read_together_and_write_alone(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("threads"), pair.second.rwlock("threads"));
     let reader = first.blocking_read().unwrap();
@@ -123,13 +119,12 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert_eq!(reader.unlock(), Ok(Unlocked::Freed));
     let writer = second.blocking_write().unwrap();
     assert!(is_busy(&first.blocking_try_read()) && is_busy(&first.blocking_try_write()));
-    let refused = first.wait(pair.stage.ms(100)).blocking_read();
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+
     assert!(writer.remaining() > Duration::from_secs(1));
     assert_eq!(writer.unlock(), Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn a_thread_reenters(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("again"), pair.second.rwlock("again"));
     let writer = lock.blocking_write().unwrap();
@@ -158,7 +153,7 @@ fn a_thread_reenters(pair: &Pair) {
     assert!(other.blocking_write().is_ok());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn a_thread_converts(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("convert"), pair.second.rwlock("convert"));
     let (reader, stranger) = (lock.blocking_read().unwrap(), other.blocking_read().unwrap());
@@ -175,7 +170,7 @@ fn a_thread_converts(pair: &Pair) {
     assert!(other.wait(SOON).blocking_write().is_ok());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 fn a_thread_waits_and_is_woken(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("woken"), pair.second.rwlock("woken"));
     for _ in 0..3 {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use lockkeeper::{Error, Inspection, Keeper, Layout};
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
+use super::{Stage, Stages};
 use crate::fixture::{soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
@@ -27,7 +26,7 @@ fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
     found.iter().map(|(name, one)| (name.as_str(), kind(one))).collect()
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.core())]
 async fn every_kind_is_found_by_its_layout(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let mutex = keeper.mutex("all:mutex").lock().await.unwrap();
@@ -157,7 +156,7 @@ async fn waiters_are_named_by_their_process(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {

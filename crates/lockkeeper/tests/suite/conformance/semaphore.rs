@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Semaphore, Unlocked};
+use tokio::time::Instant;
 
-use super::Stage;
-use super::Stages;
 use super::capability::Capability;
-use crate::fixture::{ALL_ROUNDS, SOON, soon, spawn, until};
+use super::timing::{assert_just_expired, blocked};
+use super::{Stage, Stages};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -37,7 +38,7 @@ pub(super) async fn counts_become(semaphore: &Semaphore, wanted: (i64, i64, i64)
     .await;
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "several", 10).await;
@@ -58,14 +59,14 @@ async fn several_are_taken_together_or_not_at_all(stage: Stage) {
 async fn a_release_wakes_a_waiter(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = with_permits(&first, "woken", 1).await;
-    for other in [first.semaphore("woken"), second.semaphore("woken")] {
+    for keeper in [&first, &second] {
+        let other = keeper.semaphore("woken");
         let permit = here.acquire().await.unwrap();
         assert!(matches!(
             other.try_acquire().await,
             Err(Error::Busy { time_left, .. }) if time_left.is_some() != stage.has_sessions()
         ));
-        let waiting = spawn(async move { other.acquire().await });
-        tokio::task::yield_now().await;
+        let waiting = blocked(keeper, async move { other.acquire().await }).await;
         assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
         soon("the released permit", waiting)
             .await
@@ -160,11 +161,11 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     assert_eq!(counts(&first.semaphore("wants")).await, (2, 0, 2));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn permits_that_end_are_available_again(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "ending", 8).await;
-    let short = semaphore.clone().lease(Lease::fixed(stage.ms(500)));
+    let short = semaphore.clone().lease(Lease::fixed(ms(500)));
     let kept = semaphore.acquire_many(3).await.unwrap();
     let ending = [short.acquire().await.unwrap(), short.acquire_many(2).await.unwrap()];
     assert_eq!(counts(&semaphore).await, (2, 6, 8));
@@ -180,19 +181,16 @@ async fn permits_that_end_are_available_again(stage: Stage) {
     counts_become(&semaphore, (8, 0, 8)).await;
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&first, "silent end", 1).await;
-    let ending = semaphore
-        .clone()
-        .lease(Lease::fixed(stage.ms(200)))
-        .acquire()
-        .await
-        .unwrap();
+    let started = Instant::now();
+    let ending = semaphore.clone().lease(Lease::fixed(ms(200))).acquire().await.unwrap();
     let permit = soon("the ended permit", second.semaphore("silent end").acquire())
         .await
         .unwrap();
+    assert_just_expired(started, ms(200));
     assert!(matches!(
         ending.unlock().await,
         Err(Error::Lost(LossReason::DeadlinePassed))
@@ -205,13 +203,13 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "once", 3).await;
     let ending = semaphore
         .clone()
-        .lease(Lease::fixed(stage.ms(200)))
+        .lease(Lease::fixed(ms(200)))
         .acquire_many(2)
         .await
         .unwrap();
@@ -225,18 +223,18 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES.in_virtual_time())]
 async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "renewed", 3).await;
-    let lease = stage.lasting(300);
+    let lease = ms(300);
     let renewed = semaphore.clone().lease(Lease::renewed(lease));
     let renewed = renewed.acquire_many(2).await.unwrap();
     let extended = semaphore.clone().lease(Lease::fixed(lease)).acquire().await.unwrap();
     extended.extend(Duration::from_secs(60)).await.unwrap();
     assert!(extended.remaining() > Duration::from_secs(50));
-    tokio::time::sleep(lease * 3 / 2).await;
-    assert!(!matches!(renewed.state(), HoldState::Lost(_)));
+    tokio::time::sleep(lease * 3).await;
+    assert_eq!([renewed.state(), extended.state()], [HoldState::Held, HoldState::Held]);
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
     assert_eq!(extended.unlock().await, Ok(Unlocked::Freed));
@@ -257,7 +255,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
                     let wanted = 1 + (number + round) % 3;
                     let permit = semaphore.acquire_many(wanted).await.unwrap();
                     let now = inside.fetch_add(wanted.into(), Ordering::SeqCst) + i64::from(wanted);
-                    assert!(now <= i64::from(PERMITS), "{now} at once");
+                    assert!(now <= i64::from(PERMITS), "{now} permits overlap");
                     tokio::task::yield_now().await;
                     inside.fetch_sub(wanted.into(), Ordering::SeqCst);
                     permit.unlock().await.unwrap();
@@ -301,7 +299,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
             .expect("nobody starves")
             .unwrap();
     }
-    assert_eq!(counter.load(Ordering::SeqCst), 200);
+    assert_eq!(counter.load(Ordering::SeqCst), 200, "two holders");
 }
 
 /// From hexcowboy/rslock#30.
@@ -314,7 +312,7 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
         let permit = semaphore.acquire().await.unwrap();
         let mut wait = Box::pin(other.acquire());
         for _ in 0..polls {
-            assert!(poll_immediate(&mut wait).await.is_none(), "it is held");
+            assert!(poll_immediate(&mut wait).await.is_none(), "two holders");
             tokio::task::yield_now().await;
         }
         // The grant may be in flight when the wait is dropped.

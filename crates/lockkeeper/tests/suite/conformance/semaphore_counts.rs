@@ -6,41 +6,36 @@ use std::time::Duration;
 use lockkeeper::{Error, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::Stages;
 use super::capability::Capability;
-use super::semaphore::{counts, counts_become, with_permits};
-use super::{GONE, Stage};
-use crate::fixture::{soon, spawn};
+use super::semaphore::{counts, with_permits};
+use super::timing::{HOUR, blocked, times_out};
+use super::{GONE, Stage, Stages};
+use crate::fixture::{ms, soon};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 #[test(on = STAGES)]
 async fn without_permits_there_are_none(stage: Stage) {
-    let semaphore = stage.keeper().await.semaphore("unset");
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let semaphore = keeper.semaphore("unset");
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert!(matches!(
         semaphore.try_acquire().await,
         Err(Error::Busy { time_left: None, .. })
     ));
-    let waited = semaphore.clone().wait(Duration::from_millis(100)).acquire().await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     // A waiter continues once permits are set.
-    let waiting = spawn({
-        let semaphore = semaphore.clone();
-        async move { semaphore.acquire().await }
-    });
-    tokio::task::yield_now().await;
-    stage
-        .keeper()
-        .await
-        .semaphore("unset")
-        .try_set_permits(1)
-        .await
-        .unwrap();
+    let waiting = blocked(&keeper, async move { semaphore.acquire().await }).await;
+    other.semaphore("unset").try_set_permits(1).await.unwrap();
     drop(soon("the first permit", waiting).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
+async fn a_wait_without_permits_ends_on_time(stage: Stage) {
+    let semaphore = stage.keeper().await.semaphore("unset");
+    times_out(ms(100), semaphore.wait(ms(100)).acquire()).await;
+}
+
+#[test(on = STAGES.core())]
 async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "set", 10).await;
@@ -59,6 +54,10 @@ async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     let third = keeper.semaphore("set by add");
     third.add_permits(2).await.unwrap();
     assert_eq!(counts(&third).await, (2, 0, 2));
+    let fourth = keeper.semaphore("set for a time");
+    assert_eq!(fourth.try_set_permits_for(2, HOUR).await, Ok(true));
+    assert_eq!(fourth.try_set_permits_for(3, HOUR).await, Ok(false));
+    assert_eq!(counts(&fourth).await, (2, 0, 2));
 }
 
 #[test(on = STAGES)]
@@ -111,6 +110,7 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
         assert_invalid(semaphore.try_set_permits_for(1, ttl).await, "the time to live");
     }
     assert!(matches!(
+        // untimed: the lease is refused.
         semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await,
         Err(Error::Invalid { what: "lease", .. })
     ));
@@ -150,30 +150,46 @@ async fn draining_takes_what_is_available(stage: Stage) {
 async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "removed", 3).await;
-    let lease = Lease::renewed(stage.lasting(600));
-    let renewed = semaphore.clone().lease(lease).acquire().await.unwrap();
+    let dropped = semaphore.acquire().await.unwrap();
     let held = semaphore.acquire().await.unwrap();
     assert_eq!(semaphore.remove().await, Ok(true));
     assert_eq!(semaphore.remove().await, Ok(false));
-    assert_eq!(soon("the loss", renewed.lost()).await, LossReason::GoneOnServer);
+
     assert_eq!(held.unlock().await.unwrap_err(), GONE);
-    drop(renewed);
+    drop(dropped);
     // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert_eq!(semaphore.try_set_permits(2).await, Ok(true));
     assert_eq!(counts(&semaphore).await, (2, 0, 2));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
+async fn a_holder_learns_that_its_semaphore_was_removed(stage: Stage) {
+    let semaphore = with_permits(&stage.keeper().await, "removed", 3).await;
+    let permit = semaphore
+        .clone()
+        .lease(Lease::renewed(ms(600)))
+        .acquire()
+        .await
+        .unwrap();
+    assert_eq!(semaphore.remove().await, Ok(true));
+    assert_eq!(soon("the loss", permit.lost()).await, LossReason::GoneOnServer);
+    drop(permit);
+    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+}
+
+#[test(on = STAGES.in_virtual_time())]
 async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("brief");
-    let ttl = stage.ms(400);
+    let ttl = ms(400);
     assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(true));
     assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(false));
     let permit = semaphore.acquire().await.unwrap();
+    tokio::time::sleep(ttl - ms(1)).await;
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
-    counts_become(&semaphore, (0, 0, 0)).await;
+    tokio::time::sleep(ms(2)).await;
+    assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert_eq!(permit.unlock().await.unwrap_err(), GONE);
     assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
 }

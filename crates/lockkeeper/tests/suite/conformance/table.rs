@@ -12,6 +12,7 @@ use crate::fixture::deployment::Topology;
 enum Reach {
     Core,
     Usual,
+    SharedLayer,
     Timed,
     VirtualTime,
     Load,
@@ -51,6 +52,11 @@ impl Stages {
     /// One of the few cases that together use every request of every store.
     pub(crate) const fn core(self) -> Self {
         self.with(Reach::Core)
+    }
+
+    /// A case about the layer that is the same for all stores, so that one real server is enough.
+    pub(crate) const fn shared_layer(self) -> Self {
+        self.with(Reach::SharedLayer)
     }
 
     /// One of the few cases that check a real expiry or renewal on each store.
@@ -93,6 +99,7 @@ impl Stages {
         match self.reach {
             Reach::Core => core,
             Reach::Usual => usual,
+            Reach::SharedLayer => usual.filter(|_| topology == Single),
             Reach::Timed => timed,
             Reach::Load => load,
             Reach::VirtualTime => None,

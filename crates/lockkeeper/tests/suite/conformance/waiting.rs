@@ -1,44 +1,52 @@
 use std::time::Duration;
 
-use lockkeeper::{Error, Polling};
+use lockkeeper::{Error, Layout, Lease, Polling};
 use tokio::time::Instant;
 
-use super::Stage;
-use super::Stages;
-use crate::fixture::{soon, spawn};
+use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_out};
+use super::{Stage, Stages};
+use crate::fixture::{ms, soon, spawn};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
 #[test(on = STAGES.core())]
 async fn a_waiter_is_woken_by_the_release(stage: Stage) {
-    let (first, second) = stage.two("woken").await;
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     for _ in 0..5 {
-        let guard = first.lock().await.unwrap();
-        let waiting = spawn({
-            let second = second.clone();
-            async move { second.lock().await.map(|guard| (Instant::now(), guard)) }
-        });
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        let released = Instant::now();
+        let guard = stage.mutex(&keeper, "woken").lock().await.unwrap();
+        let second = stage.mutex(&other, "woken");
+        let waiting = blocked(&other, async move { second.lock().await }).await;
+        let_others_run(&other).await;
         guard.unlock().await.unwrap();
-        let (got, guard) = soon("the woken waiter", waiting).await.unwrap().unwrap();
-        // Far below any timer of the Redisson layout, and about the polling pause of the plain one.
-        assert!(got.duration_since(released) < stage.ms(600));
+        let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
+async fn a_waiter_follows_a_release_without_delay(stage: Stage) {
+    let (first, second) = stage.two("woken").await;
+    // The plain layout has no signals. Its waiters retry after 100 ms, plus a tenth of jitter.
+    let latest = ms(if stage.layout() == Layout::Plain { 110 } else { 0 });
+    for _ in 0..5 {
+        let (guard, second) = (first.lock().await.unwrap(), second.clone());
+        let waiting = spawn(async move { second.lock().await });
+        tokio::time::sleep(ms(50)).await;
+        let released = Instant::now();
+        guard.unlock().await.unwrap();
+        let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
+        assert!(released.elapsed() <= latest, "{:?}", released.elapsed());
+        guard.unlock().await.unwrap();
+    }
+}
+
+#[test(on = STAGES.in_virtual_time())]
 async fn a_wait_ends_on_time(stage: Stage) {
     let (first, second) = stage.two("on-time").await;
     let _guard = first.lock().await.unwrap();
     let (_, third) = stage.two("on-time").await;
     for other in [first.clone(), second, third] {
-        let started = Instant::now();
-        let refused = other.wait(stage.ms(300)).lock().await;
-        let waited = started.elapsed();
-        assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-        assert!(waited >= stage.ms(300) && waited < stage.ms(900), "{waited:?}");
+        times_out(ms(300), other.wait(ms(300)).lock()).await;
     }
 }
 
@@ -53,27 +61,18 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     drop(guard);
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
-    use lockkeeper::Lease;
-    let (first, second) = stage.two("separate").await;
-    let guard = first.lease(Lease::fixed(stage.ms(700))).lock().await.unwrap();
-    let lease = Lease::fixed(stage.ms(600));
-    let got = soon(
-        "a wait longer than its lease",
-        second.lease(lease).wait(Duration::from_secs(5)).lock(),
-    )
-    .await;
-    let got = got.expect("the wait is not capped by the lease");
-    assert!(
-        got.remaining() > stage.ms(200),
-        "the whole lease: {:?}",
-        got.remaining()
-    );
-    drop(guard);
+    let ((first, second), started) = (stage.two("separate").await, Instant::now());
+    let _guard = first.lease(Lease::fixed(ms(700))).lock().await.unwrap();
+    let patient = second.lease(Lease::fixed(ms(200))).wait(Duration::from_secs(5));
+    let got = patient.lock().await.expect("the wait is not capped by the lease");
+    assert_just_expired(started, ms(700));
+    // The whole lease, less the drift allowance and the margin.
+    assert_eq!(got.remaining(), ms(200 - 4 - 20));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.shared_layer())]
 async fn local_waiters_are_served_in_order(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "line");
@@ -106,11 +105,14 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
 
 #[test(on = STAGES)]
 async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
-    let (first, second) = stage.two("left").await;
+    let keepers = [stage.keeper().await, stage.keeper().await];
+    let [first, second] = keepers.each_ref().map(|keeper| stage.mutex(keeper, "left"));
     let guard = first.lock().await.unwrap();
-    for mutex in [&first, &second] {
-        let wait = tokio::time::timeout(Duration::from_millis(100), mutex.lock()).await;
-        assert!(wait.is_err());
+    for keeper in &keepers {
+        let mutex = stage.mutex(keeper, "left");
+        let waiting = blocked(keeper, async move { mutex.lock().await }).await;
+        let_others_run(keeper).await;
+        cancel(waiting).await;
     }
     guard.unlock().await.unwrap();
     soon("the lock after others left", second.lock())
@@ -126,6 +128,7 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 #[test(on = STAGES.core())]
 async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
     let (first, second) = stage.two("cancelled").await;
+    let other = stage.keeper().await;
     for polls in 0..6 {
         for held in [false, true] {
             let guard = if held { Some(second.lock().await.unwrap()) } else { None };
@@ -137,7 +140,7 @@ async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
                     if done {
                         break;
                     }
-                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    let_others_run(&other).await;
                 }
             }
             drop(guard);
@@ -158,7 +161,7 @@ async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.core())]
+#[test(on = STAGES)]
 async fn polling_gives_up_after_its_attempts(stage: Stage) {
     let (first, second) = stage.two("polled").await;
     let _guard = first.lock().await.unwrap();
@@ -175,21 +178,17 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     assert!(started.elapsed() >= Duration::from_millis(80));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn polling_waits_no_longer_than_asked(stage: Stage) {
     let (first, second) = stage.two("polled-budget").await;
     let guard = first.lock().await.unwrap();
-    let polling = Polling::every(stage.ms(10)).growing(3.0, Duration::from_secs(1));
-    let started = Instant::now();
-    let refused = second.clone().polling(polling).wait(stage.ms(500)).lock().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-    let waited = started.elapsed();
-    assert!(waited >= stage.ms(500) && waited < stage.ms(900), "{waited:?}");
+    let polling = Polling::every(ms(10)).growing(3.0, Duration::from_secs(1));
+    times_out(ms(500), second.clone().polling(polling).wait(ms(500)).lock()).await;
     guard.unlock().await.unwrap();
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
     let (first, second) = stage.two("unpolled").await;
     let guard = first.lock().await.unwrap();

@@ -23,7 +23,7 @@ impl BothRuntimes {
     }
 }
 
-fn two_processes() -> (ManualClock, Keeper, Keeper) {
+pub(super) fn two_processes() -> (ManualClock, Keeper, Keeper) {
     let clock = ManualClock::new();
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let peer = keeper.embedded_peer().unwrap();

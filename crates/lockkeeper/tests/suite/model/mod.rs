@@ -1,5 +1,6 @@
 //! The embedded engine in virtual time.
 
+mod blocking;
 mod carrying;
 mod fair;
 mod handles;

@@ -8,7 +8,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use lockkeeper::{Keeper, Lease};
-use lockkeeper_testkit::real_time;
+
+use crate::fixture::clock::SteeredClock;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -62,17 +63,19 @@ fn waking_a_caller_on_close_may_drop_its_task() {
 #[test]
 fn reporting_a_loss_may_drop_the_holder() {
     ends(async {
-        let keeper = Keeper::embedded();
+        let clock = SteeredClock::running();
+        clock.stop();
+        let keeper = Keeper::builder().clock(clock.clone()).embedded();
         let mutex = keeper.mutex("seat").lease(Lease::fixed(Duration::from_millis(200)));
         let guard = mutex.lock().await.unwrap();
         orphan(async move {
             guard.lost().await;
             drop(guard);
         });
-        real_time::sleep(Duration::from_millis(100)).await;
-        // If the deadline passes during a `try_lock`, that call wakes the holder with the loss.
-        let started = std::time::Instant::now();
-        while started.elapsed() < Duration::from_secs(3) {
+
+        // The first `try_lock` after the deadline wakes the holder with the loss, before any timer does.
+        for _ in 0..30 {
+            clock.put_forward(Duration::from_millis(10));
             if let Ok(guard) = mutex.try_lock().await {
                 guard.unlock().await.unwrap();
                 return;

@@ -1,0 +1,92 @@
+//! What only a real clock shows: that each store expires and renews. The exact times are checked in virtual time.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Lease, LossReason, MultiLock, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use super::barrier::{becomes, coming};
+use super::capability::Capability;
+use super::multi_keepers::every_kind;
+use super::semaphore::{counts, counts_become};
+use super::{Stage, Stages};
+use crate::fixture::{SOON, ms, soon};
+
+const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const OTHER_OBJECTS: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+
+/// The length of what must expire.
+const SHORT: Duration = ms(1_500);
+/// The length of what must be renewed.
+const RENEWED: Duration = ms(2_400);
+/// A time after which only a renewal can have kept a hold.
+const BEYOND: Duration = ms(3_000);
+
+#[test(on = STAGES.timed())]
+async fn a_fixed_lease_expires(stage: Stage) {
+    let ((first, second), began) = (stage.two("fixed").await, Instant::now());
+    let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
+    // No message is published, and the limit is far below the re-check.
+    let next = soon("the lock after its lease", second.lock()).await.unwrap();
+    assert!(began.elapsed() >= SHORT, "two holders");
+    assert!(next.token() > guard.token());
+    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[test(on = STAGES.timed())]
+async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
+    let (first, second) = stage.two("renewed").await;
+    let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();
+    let refused = second.clone().wait(BEYOND).lock().await;
+    // First, because a holder that knows of its loss is no second holder.
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert!(
+        matches!(refused, Err(Error::TimedOut { waited, .. }) if waited >= BEYOND),
+        "{refused:?}"
+    );
+    drop(soon("the lock after the wait", second.lock()).await.unwrap());
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn the_other_kinds_expire(stage: Stage) {
+    let (first, second, began) = (stage.keeper().await, stage.keeper().await, Instant::now());
+    let brief = second.semaphore("brief");
+    assert_eq!(brief.try_set_permits_for(2, SHORT).await, Ok(true));
+    assert_eq!(counts(&brief).await, (2, 0, 2));
+    let job = first.job_lock("job").at_least(SHORT);
+    assert_eq!(job.run(|_| async {}).await, Ok(Some(())));
+    let _dead = every_kind(&first).lease(Lease::fixed(SHORT)).lock().await.unwrap();
+
+    let takes = async |next: MultiLock| {
+        let guard = next.wait(SOON).lock().await.unwrap();
+        assert!(began.elapsed() >= SHORT, "{guard:?}");
+    };
+    tokio::join!(
+        takes(MultiLock::new().read(second.rwlock("write"))),
+        takes(MultiLock::new().write(second.rwlock("read"))),
+        takes(MultiLock::new().permit(second.semaphore("permit"))),
+        takes(MultiLock::new().mutex(second.fair_mutex("fair"))),
+        takes(MultiLock::new().mutex(second.mutex("job"))),
+        counts_become(&brief, (0, 0, 0)),
+    );
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn the_other_kinds_are_renewed_until_they_are_removed(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let all = every_kind(&first).lease(Lease::renewed(RENEWED));
+    let guard = all.lock().await.unwrap();
+    let (barrier, other) = (first.barrier("barrier", 2).lease(RENEWED), second.barrier("barrier", 2));
+    let participant = coming(&barrier);
+    becomes(&other, 1).await;
+
+    sleep(BEYOND).await;
+    soon("the last arrival", other.wait()).await.unwrap();
+    soon("the first arrival", participant).await.unwrap().unwrap();
+    for name in guard.names() {
+        assert!(second.inspect(name).await.unwrap().is_held(), "{name}");
+    }
+    assert_eq!(second.force_unlock("read").await, Ok(true));
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+}

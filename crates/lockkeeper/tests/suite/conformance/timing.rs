@@ -1,0 +1,67 @@
+//! Exact times for the cases in virtual time, and the order of events for those on real servers.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper};
+use tokio::task::{JoinHandle, yield_now};
+use tokio::time::Instant;
+
+use crate::fixture::{ms, soon, spawn, until};
+
+/// A lease or a period that does not end during a case.
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
+
+/// A waiter retries this long after a key's TTL, because Redis keeps a key through its last millisecond.
+const EXPIRY_DELAY: Duration = ms(1);
+
+/// Asserts that a wait ends now, with the expiry of something that was stored for `length` at `began`.
+#[track_caller]
+pub(super) fn assert_just_expired(began: Instant, length: Duration) {
+    let waited = began.elapsed();
+    assert!(
+        (length..=length + EXPIRY_DELAY).contains(&waited),
+        "{waited:?} for {length:?}"
+    );
+}
+
+/// Asserts that `call` times out after exactly `limit`, and says so. Returns the name that the error reports.
+pub(super) async fn times_out<T: Debug>(limit: Duration, call: impl Future<Output = Result<T, Error>>) -> String {
+    let began = Instant::now();
+    match soon("a timeout", call).await {
+        Err(Error::TimedOut { name, waited, .. }) => {
+            assert_eq!((waited, began.elapsed()), (limit, limit));
+            name
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Spawns a call for a guard of `keeper`, and returns once that call waits.
+pub(super) async fn blocked<T: Send + 'static>(
+    keeper: &Keeper,
+    call: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    let (before, task) = (keeper.stats().waiting, spawn(call));
+    until("a caller that waits", async || {
+        task.is_finished() || keeper.stats().waiting > before
+    })
+    .await;
+    assert!(!task.is_finished(), "two holders, or an error");
+    task
+}
+
+/// Cancels a task that has not finished.
+pub(super) async fn cancel<T: Debug>(task: JoinHandle<T>) {
+    task.abort();
+    assert!(task.await.unwrap_err().is_cancelled());
+}
+
+/// Lets other callers run for as long as one request takes on this store.
+pub(super) async fn let_others_run(keeper: &Keeper) {
+    keeper.inspect("unused").await.unwrap();
+    // A model answers without a pause.
+    for _ in 0..10 {
+        yield_now().await;
+    }
+}

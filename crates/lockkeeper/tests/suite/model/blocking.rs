@@ -1,0 +1,61 @@
+//! The times of the blocking API, on a manual clock.
+
+use std::thread;
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, Layout, Lease, LossReason, ManualClock, Unlocked};
+
+use super::manual_clock::two_processes;
+use crate::fixture::{LAYOUTS, ms};
+
+const SPAN: Duration = ms(300);
+
+/// Runs a call of `keeper` on another thread, and asserts that it waits for exactly [`SPAN`].
+fn ends_after_span<T: Send>(clock: &ManualClock, keeper: &Keeper, call: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| {
+        let caller = scope.spawn(call);
+        while keeper.stats().waiting == 0 && !caller.is_finished() {
+            thread::yield_now();
+        }
+        clock.blocking_advance(SPAN.saturating_sub(ms(1))).unwrap();
+        assert!(!caller.is_finished());
+        clock.blocking_advance(ms(1)).unwrap();
+        caller.join().unwrap()
+    })
+}
+
+fn assert_timed_out(result: &Result<(), Error>) {
+    assert!(
+        matches!(result, Err(Error::TimedOut { waited: SPAN, .. })),
+        "{result:?}"
+    );
+}
+
+#[test(model = LAYOUTS)]
+fn a_wait_ends_on_time(layout: Layout) {
+    let (clock, first, second) = two_processes();
+    let _guard = first.mutex("a").layout(layout).blocking_lock().unwrap();
+    let mutex = second.mutex("a").layout(layout).wait(SPAN);
+    assert_timed_out(&ends_after_span(&clock, &second, || mutex.blocking_lock().map(drop)));
+}
+
+#[test]
+fn the_wait_of_a_reader_ends_on_time() {
+    let (clock, first, second) = two_processes();
+    let _writer = first.rwlock("a").blocking_write().unwrap();
+    let lock = second.rwlock("a").wait(SPAN);
+    assert_timed_out(&ends_after_span(&clock, &second, || lock.blocking_read().map(drop)));
+}
+
+#[test(model = LAYOUTS)]
+fn a_fixed_lease_ends(layout: Layout) {
+    let (clock, first, second) = two_processes();
+    let fixed = first.mutex("a").layout(layout).lease(Lease::fixed(SPAN));
+    let (guard, mutex) = (fixed.blocking_lock().unwrap(), second.mutex("a").layout(layout));
+    let next = ends_after_span(&clock, &second, || mutex.blocking_lock().unwrap().into_async());
+    assert!(next.token() > guard.token());
+    let lost = Error::Lost(LossReason::DeadlinePassed);
+    assert_eq!(guard.extend(Duration::from_secs(1)), Err(lost.clone()));
+    assert_eq!(guard.unlock(), Err(lost));
+    assert_eq!(second.block_on(next.unlock()), Ok(Unlocked::Freed));
+}
