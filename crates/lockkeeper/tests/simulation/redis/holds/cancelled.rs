@@ -11,6 +11,9 @@ use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, re
 const NAME: &str = "held";
 const RESPONSE_LIMIT: Duration = ms(700);
 
+/// A revocation repeats its release after at most 10 ms, and again after at most 20 ms.
+const TWO_REPEATS: Duration = ms(35);
+
 #[derive(Clone, Copy, Debug)]
 enum Held {
     Request,
@@ -79,7 +82,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
         is_free(&other, &call).await;
         rule.release();
         // The delayed request may still run. The next repeat of the release undoes it.
-        sleep(ms(10)).await;
+        sleep(TWO_REPEATS).await;
         is_free(&other, &call).await;
         is_free(&mutex, &call).await;
         sleep(RESPONSE_LIMIT).await;
@@ -118,7 +121,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         assert!(waiting.await.unwrap_err().is_cancelled());
         is_free(&other, &held).await;
         rule.release();
-        sleep(ms(10)).await;
+        sleep(TWO_REPEATS).await;
         is_free(&mutex, &held).await;
         bed.nothing_left().await;
         assert_eq!(client.close().await.unconfirmed, [""; 0]);
