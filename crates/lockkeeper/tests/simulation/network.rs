@@ -143,3 +143,21 @@ async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
     drop(mutex.try_lock().await.unwrap());
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Connect).on_node(1)), 2);
 }
+
+#[test(paused)]
+async fn a_holder_keeps_its_name_after_a_crash() {
+    let bed = Bed::new(Layout::Redisson);
+    let holder = bed.connect(Keeper::builder()).await;
+    let _guard = holder.mutex("a").lock().await.unwrap();
+    for ending in ["connected", "not connected"] {
+        let operator = bed.client();
+        let mut found = operator.inspect("a").await.unwrap();
+        operator.check_connections([&mut found]).await;
+        let (described, expected) = (
+            found.holders[0].to_string(),
+            format!("model on host-0 (pid 0) for 0s, {ending}"),
+        );
+        assert_eq!(described, expected);
+        holder.link.crash();
+    }
+}
