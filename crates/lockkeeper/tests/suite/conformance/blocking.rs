@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use lockkeeper::{Error, Keeper, Mutex, Unlocked};
+use tokio::runtime::Runtime;
 
 use super::capability::Capability;
 use super::{Stage, Stages};
@@ -20,9 +21,10 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    pub(super) fn on(stage: Stage) -> Self {
+    pub(super) fn on(stage: Stage, runtime: &Runtime) -> Self {
         let [first, second] = match stage.url() {
             Some(url) => [url; 2].map(|url| Keeper::blocking_connect(url).unwrap()),
+            None if stage.has_sessions() => [(); 2].map(|()| runtime.block_on(stage.keeper())),
             None => {
                 let first = Keeper::embedded();
                 let second = first.embedded_peer().unwrap();

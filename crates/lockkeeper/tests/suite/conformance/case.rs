@@ -51,8 +51,8 @@ impl<F: FnOnce(Stage) -> R, R: Future<Output = ()>> Body<Stage> for F {
 impl<F: FnOnce(&Pair)> Body<Pair> for F {
     fn run(self, mut setting: Setting) {
         setting.in_virtual_time = false;
-        let (_runtime, stage) = setting.prepare();
-        self(&Pair::on(stage));
+        let (runtime, stage) = setting.prepare();
+        self(&Pair::on(stage, &runtime));
     }
 }
 
@@ -68,7 +68,8 @@ pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capabil
         }
         lockkeeper_testkit::needs!(topology);
     }
-    let in_virtual_time = topology.is_none() && !needs.contains(&Capability::RealTime);
+    let is_model = matches!(topology, None | Some(Topology::Model(_)));
+    let in_virtual_time = is_model && !needs.contains(&Capability::RealTime);
     // A case in virtual time then does the same in every run.
     let _seeded = in_virtual_time.then(|| lockkeeper::simulation::seed(1));
     body(Setting {

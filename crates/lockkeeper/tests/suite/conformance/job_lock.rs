@@ -82,7 +82,9 @@ async fn the_cooldown_is_the_rest_of_the_least_time(stage: Stage) {
     let run = job.try_start().await.unwrap().expect("nobody else is here");
     tokio::time::sleep(ms(200)).await;
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
-    assert_eq!(second.inspect("job").await.unwrap().cooldown, Some(ms(500)));
+    // etcd reports only whole seconds as passed.
+    let left = if stage.is_etcd() { LEAST } else { ms(500) };
+    assert_eq!(second.inspect("job").await.unwrap().cooldown, Some(left));
     begins_after(&job_lock(&stage, &second, "job"), before, LEAST).await;
 }
 
@@ -300,7 +302,9 @@ async fn closing_the_keeper_starts_the_cooldown(stage: Stage) {
     let run = run.expect("nobody else is here");
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(run.state(), HoldState::Lost(LossReason::KeeperClosed));
-    begins_after(&job_lock(&stage, &second, "closed"), before, LEAST).await;
+    // The cooldown's keeper no longer removes it, and a lease on etcd lasts whole seconds.
+    let least = if stage.is_etcd() { ms(1_000) } else { LEAST };
+    begins_after(&job_lock(&stage, &second, "closed"), before, least).await;
 }
 
 #[test(on = STAGES.shared_layer())]

@@ -1,6 +1,7 @@
 //! The table of the conformance cases: on which stages each runs, and in which lane.
 
 use lockkeeper::Layout;
+use lockkeeper::simulation::Flavour;
 use lockkeeper_testkit::lanes::{Lane, Row, label};
 
 use super::capability::Capability;
@@ -85,6 +86,7 @@ impl Stages {
 
         // One column for each of: core, usual, timed, load.
         let [core, usual, timed, load] = match (topology, layout) {
+            (Model(_), _) => return (layout == Layout::Redisson).then_some(Lane::Model),
             (Single, Layout::Redisson) => [Some(Wire), Some(Wire), Some(Timed), Some(Long)],
             (Single, _) => [Some(Wire), Some(Long), Some(Timed), None],
             (Etcd | ZooKeeper | Postgres, Layout::Redisson) => [Some(Wire), Some(Stores), Some(Timed), Some(Long)],
@@ -113,8 +115,9 @@ impl Stages {
     fn rows_of(self, body: case::SharedBody) -> Vec<Row> {
         let mut rows = Vec::new();
         for &layout in self.layouts {
-            let real = Topology::ALL.map(|topology| (Some(topology), self.lane(topology, layout)));
-            for (topology, lane) in [(None, Some(Lane::Model))].into_iter().chain(real) {
+            let others = Flavour::ALL.map(Topology::Model).into_iter().chain(Topology::ALL);
+            let others = others.map(|topology| (Some(topology), self.lane(topology, layout)));
+            for (topology, lane) in [(None, Some(Lane::Model))].into_iter().chain(others) {
                 let Some(lane) = lane else { continue };
                 let mut name = topology.map_or_else(|| "embedded".to_owned(), Topology::name);
                 if layout != Layout::Redisson {
