@@ -22,23 +22,15 @@ enum Fault {
     AllKilled,
 }
 
-#[test(multi_thread, long = Store::ALL)]
-async fn no_holds_overlap_when_the_leader_is_killed(store: Store) {
-    run(store, &[Fault::Lasting(MemberFault::Killed, 0)]).await;
+#[test(multi_thread, long = MemberFault::everywhere())]
+async fn no_holds_overlap_whichever_member_fails((store, fault): (Store, MemberFault)) {
+    let faults = [Fault::Lasting, Fault::Passing].map(|length| [length(fault, 0), length(fault, 1)]);
+    run(store, faults.as_flattened()).await;
 }
 
 #[test(multi_thread, long = Store::ALL)]
-async fn no_holds_overlap_whichever_member_fails(store: Store) {
-    let mut faults = Vec::new();
-    for length in [Fault::Lasting, Fault::Passing] {
-        faults.extend(
-            MemberFault::ALL
-                .iter()
-                .flat_map(|&fault| [length(fault, 0), length(fault, 1)]),
-        );
-    }
-    faults.push(Fault::AllKilled);
-    run(store, &faults).await;
+async fn no_holds_overlap_when_all_members_are_killed(store: Store) {
+    run(store, &[Fault::AllKilled]).await;
 }
 
 pub(super) fn jobs() -> Vec<Job> {

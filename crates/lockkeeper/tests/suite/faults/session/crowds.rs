@@ -10,7 +10,7 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::{PATIENCE, write_again};
+use super::PATIENCE;
 use crate::fixture::{SessionStore, Site};
 
 const CALLERS: usize = 300;
@@ -94,8 +94,8 @@ async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     let cut = async || {
-        // A waiter whose first reply is lost starts again at the end of the queue.
-        write_again(&keeper).await;
+        // A waiter whose first reply is lost starts again at the end of the queue. These replies come after those.
+        keeper.mutex("later").lock().await.unwrap().unlock().await.unwrap();
         keeper.inspect("hot").await.unwrap();
         site.relay.cut();
     };

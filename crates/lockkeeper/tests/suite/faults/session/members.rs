@@ -19,7 +19,11 @@ pub(crate) enum MemberFault {
 }
 
 impl MemberFault {
-    pub(crate) const ALL: [Self; 3] = [Self::Killed, Self::Frozen, Self::Isolated];
+    /// Each fault on each store.
+    pub(crate) fn everywhere() -> impl Iterator<Item = (Store, Self)> {
+        let on = |store| [Self::Killed, Self::Frozen, Self::Isolated].map(|fault| (store, fault));
+        Store::ALL.into_iter().flat_map(on)
+    }
 
     pub(crate) fn begin(self, ensemble: &Ensemble, member: usize) {
         match self {
@@ -72,12 +76,13 @@ async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
     ensemble.isolate(member);
 
     let second = waiter.await.unwrap().unwrap();
-    assert!(matches!(first.state(), HoldState::Lost(LossReason::RenewalFailed(_))));
+    let has_stopped = matches!(first.state(), HoldState::Lost(LossReason::RenewalFailed(_)));
+    assert!(has_stopped, "two holders: {first:?}");
     assert!(second.token() > first.token());
 }
 
 /// On ZooKeeper this fails if pings or reads prove a session, because the follower goes on answering them.
-#[test(multi_thread, stores = Store::ALL)]
+#[test(multi_thread, timed = Store::ALL)]
 async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(store: Store) {
     if store == Store::Etcd {
         let ensemble = Ensemble::start(store, 3).await;
@@ -111,13 +116,12 @@ async fn a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts(s
 }
 
 /// Both keepers use the member that fails, and the fault outlasts their sessions' timeout.
-#[test(multi_thread, long = Store::ALL)]
-async fn a_hold_and_its_queue_survive_every_fault_of_one_member(store: Store) {
+#[test(multi_thread, long = MemberFault::everywhere())]
+async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (Store, MemberFault)) {
     let (ensemble, session_timeout) = (quick_to_elect(store).await, Duration::from_secs(15));
     let mut last_token = None;
-    for (fault, after_leader) in MemberFault::ALL.into_iter().flat_map(|fault| [(fault, 0), (fault, 1)]) {
+    for (after_leader, role) in ["the leader", "a follower"].into_iter().enumerate() {
         let member = (ensemble.leader().await + after_leader) % 3;
-        println!("{fault:?}, {}", ["the leader", "a follower"][after_leader]);
         let url = url_from(&ensemble, member, 3);
         let (holder, other) = tokio::join!(connect(&url, session_timeout), connect(&url, session_timeout));
         let first = holder.mutex("a").wait(PATIENCE).lock().await.unwrap();
@@ -126,7 +130,7 @@ async fn a_hold_and_its_queue_survive_every_fault_of_one_member(store: Store) {
 
         fault.begin(&ensemble, member);
         let lost = timeout(session_timeout + Duration::from_secs(1), first.lost()).await;
-        assert!(lost.is_err() && !waiter.is_finished(), "{lost:?}");
+        assert!(lost.is_err() && !waiter.is_finished(), "{role}: {lost:?}");
         assert!(last_token.replace(first.token()) < last_token);
         first.unlock().await.unwrap();
         let second = waiter.await.unwrap().unwrap();

@@ -1,18 +1,17 @@
-//! etcd, ZooKeeper and PostgreSQL.
+//! The drivers of etcd, ZooKeeper and PostgreSQL, on real servers.
+//!
+//! The engine that they share is tested in virtual time, in `tests/simulation/session`.
 
 mod crowds;
 mod etcd;
 mod footprint;
-mod local_handoff;
 pub(crate) mod members;
 mod moving;
-mod multi;
 mod objects;
 mod operators;
-mod periods;
-mod permits;
 mod postgres;
 mod sessions;
+mod token_blocks;
 mod zookeeper;
 
 use lockkeeper::{Error, Keeper, MutexGuard};
@@ -28,9 +27,4 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
     let waiter = tokio::spawn(async move { mutex.lock().await });
     wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
     waiter
-}
-
-/// Sends writes behind the keeper's earlier ones. Others can see an entry before its keeper has the reply.
-async fn write_again(keeper: &Keeper) {
-    keeper.mutex("later").lock().await.unwrap().unlock().await.unwrap();
 }

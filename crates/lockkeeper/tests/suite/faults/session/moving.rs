@@ -4,10 +4,10 @@ use std::sync::Mutex;
 
 use futures_util::future::{OptionFuture, join_all};
 use lockkeeper::{Keeper, MultiLock, Token};
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{RedisServer, with_parameters};
 
 use super::PATIENCE;
-use crate::fixture::{SessionStore, Site};
+use crate::fixture::{LASTING, SessionStore, Site};
 
 /// A row with one fence for each store.
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct Row {
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: SessionStore) {
     let redis = RedisServer::start();
-    let (old, new) = (redis.url(), Site::on(store).await.url());
+    let (old, new) = (redis.url(), with_parameters(&Site::on(store).await.url(), LASTING));
     let row = Mutex::<Row>::default();
     let process = async |urls: [Option<&String>; 2]| {
         let keepers = join_all(urls.map(|url| OptionFuture::from(url.map(|url| Keeper::connect(url))))).await;
@@ -31,7 +31,8 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Sessi
         for _ in 0..20 {
             let guard = all.lock().await.unwrap();
             let count = row.lock().unwrap().count;
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            // A second holder would have time to get in.
+            redis.keys().await;
             let mut row = row.lock().unwrap();
             let mut tokens = guard.tokens().map(|(_, token)| token);
             for (fence, url) in row.fences.iter_mut().zip(urls) {
@@ -48,7 +49,7 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Sessi
         join_all([pair[0], pair[0], pair[1], pair[1]].map(process)).await;
     }
     let Row { fences, count } = row.into_inner().unwrap();
-    assert_eq!(count, 2 * 4 * 20);
+    assert_eq!(count, 2 * 4 * 20, "holds have overlapped");
     // A single fence would have rejected every new token, except those of PostgreSQL, which also follow the clock.
     assert!(fences[1] < fences[0] || store == SessionStore::Postgres);
 }

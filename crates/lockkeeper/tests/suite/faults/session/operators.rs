@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::{HoldState, Keeper, Lease, LossReason};
-use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
+use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
 
 use super::{PATIENCE, enqueue};
@@ -12,10 +12,10 @@ use crate::fixture::{SessionStore, Site};
 /// No renewal is due during a test.
 const LONG: Duration = Duration::from_secs(3_600);
 
-#[test(multi_thread, stores = SessionStore::ALL)]
+#[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStore) {
-    let url = with_parameters(&Site::on(store).await.url(), "session-timeout=1h");
-    let (keeper, operator) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
+    let site = Site::on(store).await;
+    let (keeper, operator) = tokio::join!(site.keeper(), site.keeper());
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let watched = keeper.mutex("watched").lease(lease).lock().await.unwrap();
@@ -45,7 +45,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     assert_eq!(timeout(PATIENCE, spared.lost()).await, Ok(LossReason::GoneOnServer));
 }
 
-#[test(multi_thread, stores = Store::ALL)]
+#[test(multi_thread, long = Store::ALL)]
 async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let url = ensemble.fresh_url() + "?session-timeout=30s";

@@ -1,49 +1,51 @@
 //! A cooldown ends with its lease, or by the clients' clocks once an election has restarted that lease.
 
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const SKEW_ALLOWANCE: Duration = Duration::from_secs(2);
 
+/// The wall clock, in the whole milliseconds that a cooldown stores.
+fn unix_time() -> Duration {
+    // untimed: the tests only order this time against others.
+    let now = UNIX_EPOCH.elapsed().unwrap();
+    Duration::from_millis(now.as_millis().try_into().unwrap())
+}
+
+/// Stores a cooldown of an hour under "a", as a runner would whose wall clock is `behind`. Returns its stored end.
+async fn store_cooldown(server: &Ensemble, behind: Duration) -> Duration {
+    let ([runner], before) = (keepers(&server.url()).await, unix_time());
+    runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();
+    runner.close().await;
+    let stored = etcdctl(server, "get --prefix --print-value-only a/");
+    let fields: Vec<_> = stored.split_whitespace().collect();
+    let end = Duration::from_millis(fields[1].parse().unwrap());
+    assert!((before..=unix_time()).contains(&(end - HOUR)), "{stored}");
+
+    let value = format!("{} {} {}", fields[0], (end - behind).as_millis(), fields[2]);
+    let arguments = ["put", "--ignore-lease", &stored_keys(server, "a/")[0], &value];
+    assert!(server.etcdctl().args(arguments).output().unwrap().status.success());
+    end - behind
+}
+
 #[test(stores)]
 async fn an_election_does_not_start_a_cooldown_again() {
     let server = Ensemble::start(Store::Etcd, 1).await;
-    let ([runner], before) = (keepers(&server.url()).await, Instant::now());
-    runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();
-    let after = Instant::now();
-    runner.close().await;
-    tokio::time::sleep(2 * SKEW_ALLOWANCE).await;
+    let end = store_cooldown(&server, HOUR / 2).await + SKEW_ALLOWANCE;
     server.restart(0).await;
 
-    let [other] = keepers(&server.url()).await;
-    let at_most = HOUR + SKEW_ALLOWANCE + Duration::from_millis(1) - after.elapsed();
+    let ([other], before) = (keepers(&server.url()).await, unix_time());
     let left = other.inspect("a").await.unwrap().cooldown.unwrap();
-    assert!(left <= at_most, "{left:?} of {at_most:?}");
-    assert!(left >= HOUR - before.elapsed(), "{left:?}");
+    let possible = end - unix_time() - Duration::from_millis(1)..=end - before;
+    assert!(possible.contains(&left), "{left:?} is not in {possible:?}");
 }
 
 #[test(stores)]
 async fn a_clock_ends_a_cooldown_only_after_an_election() {
     let server = Ensemble::start(Store::Etcd, 1).await;
-    let [runner] = keepers(&server.url()).await;
-    runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();
-    runner.close().await;
-    // The runner's clock was more than an hour behind.
-    let (key, stored) = (
-        stored_keys(&server, "a/"),
-        etcdctl(&server, "get --prefix --print-value-only a/"),
-    );
-    let end = UNIX_EPOCH.elapsed().unwrap() - SKEW_ALLOWANCE;
-    let term = stored.split_whitespace().last().unwrap();
-    let value = format!("{} {} {term}", HOUR.as_millis(), end.as_millis());
-    let put = server
-        .etcdctl()
-        .args(["put", "--ignore-lease", &key[0], &value])
-        .output();
-    assert!(put.unwrap().status.success());
-
+    store_cooldown(&server, HOUR + SKEW_ALLOWANCE).await;
     for has_ended in [false, true] {
         let [other] = keepers(&server.url()).await;
         let run = other.job_lock("a").try_start().await.unwrap();

@@ -10,7 +10,7 @@ use lockkeeper::{MutexGuard, Unlocked};
 
 use super::access::{assert_denied, with_user};
 use super::*;
-use crate::fixture::Site;
+use crate::fixture::{PATIENCE, Site};
 
 /// So many concurrent calls are sent alone.
 const ALONE: u64 = 8;
@@ -20,9 +20,6 @@ const CALLERS: usize = 40;
 
 /// The caller whose name is busy or broken.
 const ODD: usize = CALLERS / 2;
-
-/// No request comes from the background.
-const PATIENT: &str = "response-limit=2s&connect-limit=30s&session-timeout=1h";
 
 /// Names that were never used, of which the one at [`ODD`] starts with `odd`.
 fn new_names() -> Vec<String> {
@@ -58,7 +55,7 @@ async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
 #[test(stores)]
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
     let site = Site::on(Store::Etcd).await;
-    let (keeper, other) = (site.direct(PATIENT).await, site.keeper().await);
+    let (keeper, other) = (site.keeper().await, site.keeper().await);
     wait_until("a group around the busy name", PATIENCE, async || {
         let names = new_names();
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
@@ -79,7 +76,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
 
 #[test(stores)]
 async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
-    let keeper = Site::on(Store::Etcd).await.direct(PATIENT).await;
+    let keeper = Site::on(Store::Etcd).await.keeper().await;
     wait_until("a group of multi mutexes", PATIENCE, async || {
         // Of each four callers, the first two have the same second name.
         let names = new_names();
@@ -108,7 +105,7 @@ async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
 async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     let server = with_user(&["row", "lockkeeper_"]).await;
     etcdctl(&server, "auth enable");
-    let [keeper] = keepers(&format!("etcd://shop:hunter2@{}?{PATIENT}", server.address(0))).await;
+    let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
     wait_until("a group with the forbidden name", PATIENCE, async || {
         let (before, denied) = (keeper.round_trips(), transactions_with(&server, "Denied").await);
         let mut results = try_lock_all(&keeper, &new_names()).await;
@@ -123,7 +120,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
 #[test(stores)]
 async fn groups_shrink_to_the_limit_of_the_server() {
     let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
-    let [keeper] = keepers(&format!("{}?{PATIENT}", server.url())).await;
+    let [keeper] = keepers(&server.url()).await;
     wait_until("a refused group, and then smaller ones", PATIENCE, async || {
         let (refused, before) = (
             transactions_with(&server, "InvalidArgument").await,
@@ -141,7 +138,7 @@ async fn groups_shrink_to_the_limit_of_the_server() {
 async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
     let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
     let server = builder.start().await;
-    let [keeper] = keepers(&format!("{}?{PATIENT}", server.url())).await;
+    let [keeper] = keepers(&server.url()).await;
     let guards = unwrap_all(try_lock_all(&keeper, &new_names()).await);
     let filled = server.etcdctl().args(["put", "big", &"x".repeat(100_000)]).output();
     assert!(!filled.unwrap().status.success());
@@ -165,7 +162,7 @@ fn revisions(site: &Site) -> Vec<String> {
 #[test(stores, multi_thread)]
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     let site = Site::on(Store::Etcd).await;
-    let keeper = site.relayed(PATIENT).await;
+    let keeper = site.relayed(LASTING).await;
     let lose_replies_at = async |entries: usize| {
         wait_until("the requests", PATIENCE, async || revisions(&site).len() == entries).await;
         let transactions = BTreeSet::from_iter(revisions(&site)).len();
@@ -190,7 +187,7 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
 async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
-    let [keeper] = keepers(&format!("{}?{PATIENT}", server.url_of(&[relay.address()]))).await;
+    let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
     let names = new_names();
     relay.hold_requests();
     tokio::select! {

@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use lockkeeper::Refusal;
 
 use super::*;
+use crate::fixture::PATIENCE;
 
 pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
     let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
-    while let Some(found) = wait_until("a page", PATIENCE, async || scan.next().await).await {
+    while let Some(found) = scan.next().await.unwrap() {
         names.insert(found.name);
     }
     names
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn try_lock_and_a_multi_mutex_are_one_transaction() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [holder, other] = keepers(&server.url()).await;
@@ -40,7 +41,7 @@ async fn try_lock_and_a_multi_mutex_are_one_transaction() {
     );
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn odd_names_are_independent_and_listed() {
     let (server, root, [keeper]) = shared().await;
     let names = [
@@ -105,15 +106,14 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
 #[test(stores)]
 async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let (server, root, [keeper]) = shared().await;
-    let granted = etcdctl(server, "lease grant 120");
+    let granted = etcdctl(server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(server, &format!("put --lease {lease} {root}/mixed/{lease} peer"));
     let (mutex, election) = (keeper.mutex("mixed"), keeper.election("mixed"));
-    let refusal = wait_until("another kind", PATIENCE, async || {
-        matches!(election.try_campaign().await, Err(Error::WrongKind { .. }))
-    });
+    let is_refused = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
+    let refusal = wait_until("another kind", PATIENCE, is_refused);
     tokio::select! {
-        guard = mutex.lock() => panic!("the peer holds the lock: {guard:?}"),
+        guard = mutex.lock() => panic!("two holders: {guard:?}"),
         () = refusal => {}
     }
 }
@@ -177,7 +177,7 @@ async fn an_operator_inspects_and_unlocks_on_a_full_server() {
     let [holder] = keepers(&server.url()).await;
     let _one = holder.mutex("one").lock().await.unwrap();
     let _permits = holder.semaphore("two").permits(2).acquire_many(2).await.unwrap();
-    let granted = etcdctl(&server, "lease grant 600");
+    let granted = etcdctl(&server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(&server, &format!("put --lease={lease} foreign/{lease} "));
     let filled = server.etcdctl().args(["put", "big", &"x".repeat(100_000)]).output();

@@ -8,8 +8,9 @@ use lockkeeper_testkit::free_address;
 use tokio::time::Instant;
 
 use super::*;
+use crate::fixture::PATIENCE;
 
-#[test(stores)]
+#[test(timed)]
 async fn a_short_session_moves_past_silent_and_dead_members() {
     let (server, root, [other]) = shared().await;
     let (first, silent) = (server.relay(0), server.relay(0));
@@ -33,7 +34,7 @@ async fn a_short_session_moves_past_silent_and_dead_members() {
 async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
-    let [keeper] = keepers(&(server.url_of(&[relay.address(), server.address(0)]) + "?session-timeout=1h")).await;
+    let [keeper] = keepers(&server.url_of(&[relay.address(), server.address(0)])).await;
     let transactions = async || metric(&server, &["grpc_server_handled_total", "\"Txn\""]).await;
     relay.hold_requests();
     let mutex = keeper.mutex("a").wait(PATIENCE);
@@ -62,7 +63,7 @@ async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
     wait_until("new leases", PATIENCE, are_replaced).await;
 }
 
-#[test(stores)]
+#[test(timed)]
 async fn after_an_election_all_entries_move_to_a_new_lease() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [keeper, other] = keepers(&(server.url() + "?session-timeout=24s")).await;
@@ -90,7 +91,7 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
 }
 
 /// The first election counts the replies. In the second, each keeper loses another one of them.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relayed = async || {
@@ -122,7 +123,7 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
 }
 
 /// A lease that ends during the move takes its keys along, so the session must end too, and with it the new lease.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_session_that_ends_during_the_move_leaves_no_lease() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);

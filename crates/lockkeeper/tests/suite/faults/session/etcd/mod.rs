@@ -10,9 +10,10 @@ mod watches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 
-use super::{PATIENCE, enqueue};
+use super::enqueue;
+use crate::fixture::{LASTING, PATIENCE};
 
 /// Runs `etcdctl` with the words of `line`, and returns its output.
 fn etcdctl(server: &Ensemble, line: &str) -> String {
@@ -44,8 +45,14 @@ async fn shared<const N: usize>() -> (&'static Ensemble, String, [Keeper; N]) {
     (server, root, keepers)
 }
 
+/// Their sessions are [lasting](LASTING), unless the URL has a timeout.
 async fn keepers<const N: usize>(url: &str) -> [Keeper; N] {
-    let connected = futures_util::future::try_join_all([url; N].map(Keeper::connect)).await;
+    let url = if url.contains("session-timeout") {
+        url.to_owned()
+    } else {
+        with_parameters(url, LASTING)
+    };
+    let connected = futures_util::future::try_join_all([&*url; N].map(Keeper::connect)).await;
     connected.unwrap().try_into().unwrap()
 }
 

@@ -4,6 +4,7 @@ use lockkeeper::LossReason;
 use tokio::time::timeout;
 
 use super::*;
+use crate::fixture::PATIENCE;
 
 /// Revokes the lease that is named in an entry's key.
 fn revoke(server: &Ensemble, key: &str) {
@@ -11,10 +12,9 @@ fn revoke(server: &Ensemble, key: &str) {
     etcdctl(server, &format!("lease revoke {lease}"));
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn a_holder_learns_of_its_revoked_lease_and_gets_a_new_one() {
-    let (server, root, [other]) = shared().await;
-    let [holder] = keepers(&format!("{}{root}?session-timeout=9s", server.url())).await;
+    let (server, root, [holder, other]) = shared().await;
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&other, "a").await;
     revoke(server, &stored_keys(server, &format!("{root}/a/"))[0]);

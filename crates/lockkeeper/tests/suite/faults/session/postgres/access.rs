@@ -160,7 +160,10 @@ async fn the_unix_socket_leads_to_the_same_locks() {
         format!("postgresql:///postgres?host={folder}&port={port}&user=postgres"),
         format!("postgres://postgres@{}:{port}/postgres", folder.replace('/', "%2F")),
     ] {
-        assert!(is_busy(&quiet(&with_parameters(&url, &format!("schema={schema}"))).await, "a").await);
+        assert!(
+            is_busy(&quiet(&with_parameters(&url, &format!("schema={schema}"))).await, "a").await,
+            "two holders"
+        );
     }
 }
 

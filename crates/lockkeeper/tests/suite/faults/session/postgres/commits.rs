@@ -61,7 +61,7 @@ async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_sile
 }
 
 /// A function would commit only at the `Sync`, and keep the name's slot locked. From liquibase/liquibase#872.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
     let (site, listener) = (site().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (url, is_silent) = (site.url_of(&[listener.local_addr().unwrap()]), AtomicBool::new(false));
@@ -139,7 +139,7 @@ async fn tokens_that_lead_the_clock_come_in_small_blocks() {
     // A keeper that took a block for larger than it is would reach the tokens of the next.
     let tokens = tokens.into_inner().unwrap();
     let is_small_step = |one: &u64, next: &u64| one < next && next - one < 1_000;
-    assert!(tokens.is_sorted_by(is_small_step), "{tokens:?}");
+    assert!(tokens.is_sorted_by(is_small_step), "tokens: {tokens:?}");
 }
 
 /// From cirello-io/pglock#29 and lukas-krecan/ShedLock#75.
@@ -154,7 +154,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
         join_all(keepers.iter().map(async |keeper| {
             for round in 0..15 {
                 let guard = keeper.multi_mutex(["a", "b", "c"]).wait(PATIENCE).lock().await.unwrap();
-                assert!(!is_inside.swap(true, Ordering::SeqCst));
+                assert!(!is_inside.swap(true, Ordering::SeqCst), "two holders");
                 yield_now().await;
                 is_inside.store(false, Ordering::SeqCst);
                 guard.unlock().await.unwrap();

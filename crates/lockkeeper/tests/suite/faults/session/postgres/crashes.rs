@@ -34,7 +34,7 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
     };
     let _guard = lock(&keeper, "mutex").await;
     crash().await;
-    assert!(is_busy(&other, "mutex").await);
+    assert!(is_busy(&other, "mutex").await, "two holders");
 
     assert_eq!(other.force_unlock("mutex").await, Ok(true));
     crash().await;
@@ -50,7 +50,7 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
     assert_eq!(server.sql(cooldowns).await, ["job"]);
 }
 
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_confirmed_heartbeat_survives_a_crash() {
     let (server, relay, url) = forgetful().await;
     let guard = lock(&beating(&url, 12).await, "a").await;
@@ -99,7 +99,7 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     assert!(!is_busy(&keeper, "again").await);
     let other = quiet(&server.url()).await;
     drop(lock(&other, "never again").await);
-    assert!(is_busy(&other, "kept").await);
+    assert!(is_busy(&other, "kept").await, "two holders");
 }
 
 /// The next waiter has taken the lock on the unflushed removal. Triggers stand in for a crash at that moment, and for a
@@ -151,7 +151,7 @@ async fn a_multi_mutex_does_not_take_back_its_restored_entry() {
 }
 
 /// From cirello-io/pglock#18.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn holds_survive_an_outage_only_within_their_session_timeout() {
     let (server, relay, url) = forgetful().await;
     let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
@@ -193,6 +193,6 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     server.set_clock(-3_600_000);
     let second = token().await;
     server.restart().await;
-    assert!(first < second && second < token().await);
-    assert!(is_busy(&other, "held").await);
+    assert!(first < second && second < token().await, "a token has fallen");
+    assert!(is_busy(&other, "held").await, "two holders");
 }

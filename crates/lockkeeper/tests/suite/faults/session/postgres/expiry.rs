@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::{wait_until, with_parameters};
 use tokio::time::timeout;
 
-use super::{HOUR, PATIENCE, beating, is_busy, lock, next_heartbeat, quiet, site};
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::{Site, soon};
 
 /// Lets the time run out for the holder of "a".
@@ -18,7 +18,7 @@ async fn die(site: &Site) {
     site.sql(RUN_OUT).await;
 }
 
-#[test(stores, multi_thread)]
+#[test(wire, multi_thread)]
 async fn a_late_heartbeat_revives_no_session() {
     let site = site().await;
     let _guard = lock(&quiet(&site.relayed_url()).await, "a").await;
@@ -44,7 +44,7 @@ async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
         soon("the attempt to expire it", site.has_blocked_backends(1)).await;
         heartbeat.sql("COMMIT").await
     });
-    assert!(is_busy);
+    assert!(is_busy, "two holders");
     assert_eq!(site.sql("SELECT name FROM lockkeeper.holders").await, ["a"]);
 }
 
@@ -60,18 +60,20 @@ async fn one_attempt_gets_a_dead_holders_lock() {
     site.is_without("b").await;
 }
 
-#[test(stores, multi_thread)]
+#[test(wire, multi_thread)]
 async fn a_waiter_gets_a_dead_holders_lock() {
     let site = site().await;
     let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
     let _guard = lock(&holder, "a").await;
-    site.relay.hold();
-    site.sql(&RUN_OUT.replace("now()", "now() + '2s'")).await;
-    drop(soon("the waiter", lock(&other, "a")).await);
+    let waiter = enqueue(&other, "a").await;
+    // The waiter has found the holder alive, and watches it.
+    site.wait_for_rows(&site.listeners(), &["1"]).await;
+    die(&site).await;
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
 }
 
 /// The session has no entry, so no read of a name finds it.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
     let site = site().await;
     let bystander = beating(&site.url(), 6).await;
@@ -82,7 +84,7 @@ async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
 }
 
 /// From cirello-io/pglock#18 and cirello-io/pglock#40.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
     let site = site().await;
     let guard = lock(&beating(&site.url(), 12).await, "a").await;

@@ -37,7 +37,7 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     primary.kill();
     standby.promote().await;
 
-    assert!(is_busy(&quiet(&url).await, "a").await);
+    assert!(is_busy(&quiet(&url).await, "a").await, "two holders");
     let token = guard.token();
     wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
     guard.unlock().await.unwrap();
@@ -58,7 +58,7 @@ async fn a_cancelled_wait_for_the_standby_is_no_grant() {
         }
     };
     tokio::select! {
-        _ = lock(&keeper, "a") => panic!("the standby lacks this lock"),
+        _ = lock(&keeper, "a") => panic!("the standby lacks this lock, so a failover would give two holders"),
         () = cancels => {}
     }
     standby.promote().await;
@@ -90,7 +90,7 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     standby
         .wait_for_rows(holders, &[&format!("holding|{}", guard.token())])
         .await;
-    assert!(is_busy(&first, "a").await);
+    assert!(is_busy(&first, "a").await, "two holders");
 }
 
 /// The holder lives on at the new primary, while its time runs out at the old one.
@@ -120,8 +120,8 @@ async fn a_deposed_primary_expires_no_session() {
         }
     };
     tokio::select! {
-        result = waiter => panic!("{result:?}"),
-        () = attempts => panic!("the name is free"),
+        result = waiter => panic!("two holders: {result:?}"),
+        () = attempts => panic!("two holders"),
         () = cancels => {}
     }
     let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
@@ -130,7 +130,7 @@ async fn a_deposed_primary_expires_no_session() {
 }
 
 /// Such a backend outlives its connection, so each retry could use up another of `max_connections`.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn retries_leave_few_backends_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let (keeper, client) = (quiet(&primary.url()).await, primary.client().await);

@@ -37,7 +37,7 @@ async fn client(site: &Site) -> SqlClient {
     client
 }
 
-#[test(stores, multi_thread)]
+#[test(wire, multi_thread)]
 async fn a_lower_token_is_refused_once_a_higher_one_has_committed() {
     let client = client(&installed().await).await;
     client.sql("BEGIN; SELECT fence('a', 9); ROLLBACK").await;
@@ -78,8 +78,9 @@ async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
     join_all((0..4).map(async |_| {
         let client = client(&site).await;
         for token in 0..25 {
-            let write =
-                format!("INSERT INTO writes SELECT {token}, (SELECT count(*) FROM writes) FROM pg_sleep(0.002)");
+            // untimed: the pause only gives a second transaction the time to overlap.
+            let pause = "pg_sleep(0.002)";
+            let write = format!("INSERT INTO writes SELECT {token}, (SELECT count(*) FROM writes) FROM {pause}");
             let result = fenced(&client, &site.root, token, &write).await;
             assert!(result.as_ref().err().is_none_or(|code| code == STALE), "{result:?}");
         }
@@ -87,7 +88,7 @@ async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
     .await;
     let writes = "SELECT count(*) >= 25, count(DISTINCT earlier) = count(*),
         array_agg(token ORDER BY earlier) = array_agg(token ORDER BY token) FROM lockkeeper.writes";
-    assert_eq!(site.sql(writes).await, ["t|t|t"]);
+    assert_eq!(site.sql(writes).await, ["t|t|t"], "an overlap or a lower token");
 }
 
 #[test(stores, multi_thread)]

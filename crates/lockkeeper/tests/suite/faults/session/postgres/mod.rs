@@ -86,6 +86,12 @@ impl Site {
         format!("SELECT {columns} FROM pg_stat_activity WHERE application_name = '{name}' AND {condition}")
     }
 
+    /// A query for the number of the site's connections that listen on the channel of a session.
+    fn listeners(&self) -> String {
+        let listens = "state = 'idle' AND query IN (SELECT 'LISTEN lockkeeper_' || id FROM lockkeeper.session)";
+        self.backends("count(*)", listens)
+    }
+
     async fn wait_for_rows(&self, query: &str, expected: &[&str]) {
         self.postgres().wait_for_rows(&self.localized(query), expected).await;
     }

@@ -28,7 +28,7 @@ async fn keepers_that_start_at_once_all_succeed() {
         installer.sql("ROLLBACK").await
     });
     let _guard = lock(&keepers[0], "a").await;
-    assert!(is_busy(&keepers[3], "a").await);
+    assert!(is_busy(&keepers[3], "a").await, "two holders");
 }
 
 #[test(stores, multi_thread)]
@@ -119,7 +119,7 @@ async fn names_of_one_slot_stay_distinct() {
     let neighbour = site.sql(neighbour).await.remove(0);
     let _guard = lock(&keeper, "a").await;
     assert!(!is_busy(&other, &neighbour).await);
-    assert!(is_busy(&other, "a").await);
+    assert!(is_busy(&other, "a").await, "two holders");
 }
 
 #[test(stores, multi_thread)]
@@ -187,7 +187,7 @@ async fn no_step_scans_a_whole_table() {
     assert_eq!(wait_until("the counts", PATIENCE, reported).await, "0");
 }
 
-#[test(stores, multi_thread)]
+#[test(wire, multi_thread)]
 async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
     let site = site().await;
     site.postgres().sql(&schema(&site.root).unwrap()).await;

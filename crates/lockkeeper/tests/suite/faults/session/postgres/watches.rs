@@ -1,52 +1,40 @@
 //! Polling, notifications, and the connections that they take.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{wait_until, with_parameters};
-use tokio::time::timeout;
 
 use super::{PATIENCE, beating, enqueue, lock, mutex, next_heartbeat, quiet, site};
-use crate::fixture::{Site, soon, spawn};
-
-/// The number of the site's connections that listen on the channel of a session.
-fn listeners(site: &Site) -> String {
-    site.backends(
-        "count(*)",
-        "state = 'idle' AND query IN (SELECT 'LISTEN lockkeeper_' || id FROM lockkeeper.session)",
-    )
-}
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{LASTING, soon, spawn};
 
 #[test(stores, multi_thread)]
 async fn polling_finds_a_release_that_sent_no_notification() {
     let site = site().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    site.wait_for_rows(&site.listeners(), &["1"]).await;
     site.sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
         .await;
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
     soon("the loss", guard.lost()).await;
 }
 
-#[test(stores, multi_thread)]
+#[test(wire, multi_thread)]
 async fn a_notification_grants_the_lock_without_a_request() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.url()).await, quiet(&site.relayed_url()).await);
-    // A grant that a slow machine delivers late is checked with a request, so one success is enough.
-    for _ in 0..10 {
-        let (guard, mut waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-        site.wait_for_rows(&listeners(&site), &["1"]).await;
-        site.relay.hold_requests();
-        guard.unlock().await.unwrap();
-        if let Ok(granted) = timeout(Duration::from_secs(1), &mut waiter).await {
-            return drop(granted.unwrap().unwrap());
-        }
-        site.relay.release();
-        waiter.await.unwrap().unwrap().unlock().await.unwrap();
-    }
-    panic!("each grant needed a request");
+    let (site, clock) = (site().await, SteeredClock::running());
+    // A grant that reaches its caller late by this clock would be checked with a request.
+    clock.stop();
+    let (builder, url) = (
+        Keeper::builder().clock(clock),
+        with_parameters(&site.relayed_url(), LASTING),
+    );
+    let (holder, other) = (quiet(&site.url()).await, builder.connect(&url).await.unwrap());
+    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    site.wait_for_rows(&site.listeners(), &["1"]).await;
+    site.relay.hold_requests();
+    guard.unlock().await.unwrap();
+    drop(soon("the grant", waiter).await.unwrap().unwrap());
 }
 
 /// A notification locks the whole server until its commit ends. From LFDT-Panurus/panurus#1934.
@@ -89,7 +77,7 @@ async fn a_forged_notification_grants_nothing() {
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
     let _guards = (lock(&holder, "a").await, lock(&holder, "b").await);
     let (fooled, told) = (enqueue(&other, "a").await, enqueue(&other, "b").await);
-    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    site.wait_for_rows(&site.listeners(), &["1"]).await;
     // The second message knows the owner id. Its effect shows that the first has arrived.
     site.sql(
         r"SELECT pg_notify('lockkeeper_' || session, concat_ws(E'\n', name, id, CASE name WHEN 'a' THEN 'x' ELSE owner END))
@@ -107,14 +95,14 @@ async fn a_keeper_listens_only_while_callers_wait() {
     let site = site().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    site.wait_for_rows(&site.listeners(), &["1"]).await;
     guard.unlock().await.unwrap();
     let _held = waiter.await.unwrap().unwrap();
-    site.wait_for_rows(&listeners(&site), &["0"]).await;
+    site.wait_for_rows(&site.listeners(), &["0"]).await;
 }
 
 /// From pikkujs/pikku#1314.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     let site = site().await;
     let lock_all = async |keeper: &Keeper, start| {
@@ -129,7 +117,7 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     }));
     let waiting = "SELECT count(*) FROM lockkeeper.entry WHERE name LIKE 'wanted%'";
     site.wait_for_rows(waiting, &["2000"]).await;
-    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    site.wait_for_rows(&site.listeners(), &["1"]).await;
     next_heartbeat(&held[0]).await;
     // A connection that a slow server has made the keeper replace takes a moment to end.
     let connections = async || site.sql(&site.backends("pid", "true")).await.len();

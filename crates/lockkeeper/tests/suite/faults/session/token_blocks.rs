@@ -1,0 +1,42 @@
+//! The block of tokens that each store gives to a grant, for local hand-off.
+
+use futures_util::FutureExt;
+use lockkeeper::{Keeper, Unlocked};
+use lockkeeper_testkit::with_parameters;
+
+use super::enqueue;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{LASTING, SessionStore, Site, soon};
+
+const NAME: &str = "turns";
+
+#[test(multi_thread, stores = SessionStore::ALL)]
+async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
+    let site = Site::on(store).await;
+    // The budget of local hand-off never ends on a clock that stands.
+    let (clock, url) = (SteeredClock::running(), with_parameters(&site.url(), LASTING));
+    clock.stop();
+    let keeper = Keeper::builder().clock(clock).connect(&url).await.unwrap();
+    let other = site.keeper().await;
+    let mutex = keeper.mutex(NAME);
+    let block = if store == SessionStore::Postgres { 1_024 } else { 64 };
+    // A hold that began without waiters starts no run.
+    let direct = mutex.lock().await.unwrap();
+    let mut queue: Vec<_> = (0..=block).map(|_| mutex.lock().boxed()).collect();
+    assert!(queue.iter_mut().all(|locking| locking.now_or_never().is_none()));
+    assert_eq!(direct.unlock().await, Ok(Unlocked::Freed));
+    let mut guard = soon("the first of the run", queue.remove(0)).await.unwrap();
+    let (outsider, first) = (enqueue(&other, NAME).await, guard.token().get());
+    assert!(first % 64 == 0 || store == SessionStore::Postgres, "token {first}");
+    for turn in 1..block {
+        assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
+        guard = queue.remove(0).await.unwrap();
+        assert_eq!(guard.token().get(), first + turn, "the token");
+    }
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    let outsider = soon("the other process", outsider).await.unwrap().unwrap();
+    let token = outsider.token();
+    assert!(token.get() >= first + block);
+    drop(outsider);
+    assert!(soon("the next run", queue.remove(0)).await.unwrap().token() > token);
+}

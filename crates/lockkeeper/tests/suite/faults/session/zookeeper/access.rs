@@ -1,0 +1,145 @@
+//! ACLs, quotas and TLS.
+
+use std::time::Duration;
+
+use lockkeeper::{Credentials, Effect, Error, Keeper, Refusal};
+use lockkeeper_testkit::{Authority, Ensemble, Store};
+use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error as DriverError, Permission};
+
+use super::{connect, eager_site};
+use crate::fixture::Site;
+
+fn url_with(site: &Site, login: &str) -> String {
+    site.url().replace("://", &format!("://{login}"))
+}
+
+#[track_caller]
+fn assert_forbidden(error: &Error) {
+    assert!(
+        matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::Permission,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
+    assert_eq!(error.effect(), Effect::None);
+    assert!(!format!("{error} {error:?}").contains("sesame"));
+}
+
+#[test(stores)]
+async fn a_new_root_belongs_to_the_user_who_created_it() {
+    let (site, client) = eager_site().await;
+    let keeper = connect(&url_with(&site, "shop:sesame@")).await;
+    let _guard = keeper.mutex("a").lock().await.unwrap();
+    assert_eq!(client.list_children(&site.path("a")).await, Err(DriverError::NoAuth));
+    for login in ["", "shop:sesame2@"] {
+        assert_forbidden(&Keeper::connect(&url_with(&site, login)).await.unwrap_err());
+    }
+    let builder = Keeper::builder().credentials(async |_| Ok(Credentials::password("sesame")));
+    let other = builder.connect(&url_with(&site, "shop@")).await.unwrap();
+    assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+}
+
+#[test(stores)]
+async fn new_nodes_get_the_acl_of_the_root() {
+    let (site, client) = eager_site().await;
+    for login in ["shop:sesame", "office:sesame"] {
+        client.auth("digest", login.as_bytes()).await.unwrap();
+    }
+    let acl = [
+        Acl::new(Permission::ALL, AuthId::authed()),
+        Acl::new(Permission::READ, AuthId::anyone()),
+    ];
+    client
+        .mkdir(&site.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
+        .await
+        .unwrap();
+    let (shop, office) = (
+        connect(&url_with(&site, "shop:sesame@")).await,
+        connect(&url_with(&site, "office:sesame@")).await,
+    );
+    let job = shop.job_lock("a").at_least(Duration::from_secs(3_600));
+    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+
+    let reader = Keeper::connect(&site.url()).await.unwrap();
+    assert!(reader.inspect("a").await.unwrap().cooldown.is_some());
+    assert_eq!(reader.scan("a").unwrap().next().await.unwrap().unwrap().name, "a");
+    assert_forbidden(&reader.force_unlock("a").await.unwrap_err());
+    assert_forbidden(&reader.mutex("b").try_lock().await.unwrap_err());
+    assert!(office.force_unlock("a").await.unwrap());
+}
+
+#[test(stores)]
+async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
+    let (site, client) = eager_site().await;
+    let keeper = connect(&site.url()).await;
+    let _guard = keeper.mutex("a").lock().await.unwrap();
+    let job = keeper.job_lock("b").at_least(Duration::from_secs(3_600));
+    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    // These are the nodes that `setquota -N 1` creates.
+    let (quota, options) = (
+        format!("/zookeeper/quota{}", site.root),
+        CreateMode::Persistent.with_acls(Acls::anyone_all()),
+    );
+    client.mkdir(&quota, &options).await.unwrap();
+    for (node, text) in [
+        ("limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1"),
+        ("stats", "count=0,bytes=0"),
+    ] {
+        let path = format!("{quota}/zookeeper_{node}");
+        client.create(&path, text.as_bytes(), &options).await.unwrap();
+    }
+
+    let operator = Keeper::connect(&site.url()).await.unwrap();
+    let error = operator.mutex("c").try_lock().await.unwrap_err();
+    assert!(error.to_string().contains("quota"), "{error}");
+    for name in ["a", "b"] {
+        let found = operator.scan(name).unwrap().next().await.unwrap().unwrap();
+        assert_eq!(operator.force_unlock(&found.name).await, Ok(true), "{name}");
+    }
+}
+
+#[test(stores)]
+async fn tls_checks_both_certificates() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let (server, client) = (authority.issue(&["127.0.0.1"]), authority.issue(&["client"]));
+    let ensemble = Ensemble::builder(Store::ZooKeeper)
+        .tls(&server, &authority)
+        .client_certificates()
+        .start()
+        .await;
+    let url = |ca: &Authority| format!("{}?connect-limit=20s&tls-ca={}", ensemble.url(), ca.file().display());
+    let identity = format!(
+        "&tls-cert={}&tls-key={}",
+        client.certificate().display(),
+        client.key().display()
+    );
+    let good = url(&authority) + &identity;
+    let keeper = connect(&good).await;
+    keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+
+    for (url, expected) in [
+        (url(&stranger) + &identity, "unknown issuer"),
+        (good.replace("127.0.0.1", "localhost"), "wrong name"),
+        (url(&authority), "client certificate"),
+    ] {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(
+            matches!(error, Error::Tls { fault, .. } if fault == expected),
+            "{error:?}"
+        );
+    }
+    let plain = eager_site().await.0.ensemble().address(0).to_string();
+    for (url, advice) in [
+        (ensemble.url(), "tls-ca"),
+        (good.clone() + "&tls-server-name=a", "tls-server-name"),
+        (ensemble.url().replace("zookeepers", "zookeeper"), "TLS"),
+        (good.replace(&ensemble.address(0).to_string(), &plain), "TLS"),
+    ] {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+}

@@ -1,0 +1,62 @@
+//! What a long queue costs the process of its waiters.
+
+use std::{env, fs};
+
+use lockkeeper_testkit::{Store, lanes, wait_until};
+use zookeeper_client::{Acls, Client, CreateMode};
+
+use super::connect;
+use crate::fixture::{PATIENCE, Site, spawn};
+
+const URL_VARIABLE: &str = "LOCKKEEPER_QUEUE_URL";
+
+const WAITERS: i32 = 200;
+
+/// One copy of the queue is about twice as large, on average.
+const MAX_KIB_PER_WAITER: i32 = 40;
+
+/// Each entry has its name in its key, so a long name makes a copy of the queue easy to see.
+fn long_name() -> String {
+    "q".repeat(500)
+}
+
+fn heap_kib() -> i32 {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+/// Enqueues the waiters one at a time, and prints how much memory each has taken.
+#[test(worker)]
+async fn enqueue_waiters() {
+    let url = env::var(URL_VARIABLE).unwrap();
+    let (keeper, client) = (connect(&url).await, Client::connector().with_session_timeout(PATIENCE));
+    let client = client.connect(url.trim_start_matches("zookeeper://")).await.unwrap();
+    let (name, path) = (long_name(), format!("/{}", long_name()));
+    let _guard = keeper.fair_mutex(&name).lock().await.unwrap();
+    let children = async || client.check_stat(&path).await.unwrap().unwrap().num_children;
+    let (first, before) = (children().await, heap_kib());
+    for count in 1..=WAITERS {
+        let mutex = keeper.fair_mutex(&name);
+        spawn(async move { mutex.lock().await });
+        wait_until("the next waiter", PATIENCE, async || children().await == first + count).await;
+    }
+    println!("{}", (heap_kib() - before) / WAITERS);
+}
+
+/// Other tests share the memory of this process, so the waiters get one of their own.
+#[test(stores)]
+async fn waiters_keep_no_copy_of_the_queue() {
+    let site = Site::on(Store::ZooKeeper).await;
+    // With an entry at the last sequence number, each waiter reads the whole queue instead of an excerpt.
+    let last = site.path(&format!("{}/z-lock-2147483647", long_name()));
+    let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    site.zookeeper_client().await.mkdir(&last, &options).await.unwrap();
+
+    let mut worker = lanes::worker("faults::session::zookeeper::memory::enqueue_waiters");
+    let output = worker.env(URL_VARIABLE, site.url()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let kib: i32 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
+    assert!(kib < MAX_KIB_PER_WAITER, "{kib} KiB for each waiter");
+    println!("KIB {kib}");
+}

@@ -1,0 +1,41 @@
+//! What is particular to ZooKeeper.
+
+mod access;
+mod memory;
+mod nodes;
+mod probe;
+mod sessions;
+
+use lockkeeper::{Keeper, MutexGuard};
+use lockkeeper_testkit::{Ensemble, Store, with_parameters};
+use tokio::sync::OnceCell;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use zookeeper_client::Client;
+
+use crate::fixture::{PATIENCE, Site};
+
+/// A site on a server that deletes empty containers at once, and a plain client for looking at it.
+async fn eager_site() -> (Site, Client) {
+    static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
+    let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 20);
+    let builder = builder.option("-Dzookeeper.enforceQuota", true);
+    let mut site = Site::of(SERVER.get_or_init(|| builder.start()).await);
+    site.root += "/locks";
+    let client = site.zookeeper_client().await;
+    (site, client)
+}
+
+/// A keeper that stores nothing by itself, and whose session lasts an hour.
+async fn connect(url: &str) -> Keeper {
+    let (builder, url) = (
+        Keeper::builder().record_process(false),
+        with_parameters(url, "session-timeout=1h"),
+    );
+    builder.connect(&url).await.unwrap()
+}
+
+fn spawn_waiter(keeper: &Keeper, name: &str) -> JoinHandle<MutexGuard> {
+    let mutex = keeper.mutex(name);
+    tokio::spawn(async move { timeout(PATIENCE, mutex.lock()).await.unwrap().unwrap() })
+}

@@ -1,0 +1,80 @@
+//! The short session with which a keeper probes a member before it opens its own.
+
+use std::cell::Cell;
+
+use futures_util::{StreamExt, stream};
+use lockkeeper::{Error, Keeper};
+use lockkeeper_testkit::{Store, free_address, with_parameters};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::connect;
+use crate::fixture::{LASTING, Site};
+
+/// What a busy member does with a probe whose session has expired.
+#[derive(Clone, Copy, Debug)]
+enum Expiry {
+    Reported,
+    Closed,
+}
+
+/// An error reply: the length, the request number, the last zxid and the code of an expired session.
+const SESSION_EXPIRED: [i32; 5] = [16, 0, 0, 0, -112];
+
+/// Connects to a member whose first probes expire. Also returns how many connections the keeper has made.
+async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
+    let site = Site::on(Store::ZooKeeper).await;
+    let (listener, connections) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Cell::new(0));
+    let serve = async |mut client: TcpStream| {
+        let Some(expiry) = expiries.get(connections.replace(connections.get() + 1)) else {
+            let mut server = TcpStream::connect(site.ensemble().address(0)).await.unwrap();
+            return drop(copy_bidirectional(&mut client, &mut server).await);
+        };
+        // Closing with unread bytes would reset the connection.
+        let mut request = vec![0; client.read_u32().await.unwrap().try_into().unwrap()];
+        client.read_exact(&mut request).await.unwrap();
+        if matches!(expiry, Expiry::Reported) {
+            client
+                .write_all(&SESSION_EXPIRED.map(i32::to_be_bytes).concat())
+                .await
+                .unwrap();
+        }
+    };
+    let clients = stream::repeat(()).then(async |()| listener.accept().await.unwrap().0);
+    let url = with_parameters(&site.url_of(&[listener.local_addr().unwrap()]), LASTING);
+    tokio::select! {
+        () = clients.for_each_concurrent(None, serve) => unreachable!("the stream has no end"),
+        connected = Keeper::connect(&url) => (connected, connections.get()),
+    }
+}
+
+#[test(wire = [
+    &[Expiry::Reported; 3][..],
+    &[Expiry::Closed][..],
+    &[Expiry::Reported, Expiry::Closed, Expiry::Reported][..],
+])]
+async fn a_probe_that_expires_is_repeated(expiries: &'static [Expiry]) {
+    connect_after(expiries).await.0.unwrap();
+}
+
+/// A member without a quorum closes every connection.
+#[test(wire)]
+async fn a_member_that_closes_twice_is_given_up() {
+    let (connected, connections) = connect_after(&[Expiry::Closed; 3]).await;
+    let text = connected.unwrap_err().to_string();
+    assert!(text.contains("the server closed the connection"), "{text}");
+    assert_eq!(connections, 2);
+}
+
+#[test(stores)]
+async fn each_unusable_member_is_named_with_its_reason() {
+    let (site, dead) = (Site::on(Store::ZooKeeper).await, free_address());
+    let silent = site.ensemble().relay(0);
+    silent.hold();
+    let members = [dead, silent.address(), site.ensemble().address(0)];
+    connect(&site.ensemble().url_of(&members)).await;
+    let url = site.ensemble().url_of(&members[..2]);
+    let text = Keeper::connect(&url).await.unwrap_err().to_string();
+    assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");
+    assert!(text.contains(&format!("{}: timed out", silent.address())), "{text}");
+}

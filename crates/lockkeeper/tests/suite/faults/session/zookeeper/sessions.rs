@@ -1,0 +1,67 @@
+//! The timeout of a session, and its move to another connection.
+
+use std::time::Duration;
+
+use lockkeeper::{HoldState, Keeper, Lease};
+use lockkeeper_testkit::{Ensemble, Store};
+use tokio::time::{sleep, timeout};
+
+use super::{connect, spawn_waiter};
+use crate::fixture::Site;
+
+#[test(timed)]
+async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
+    let site = Site::on(Store::ZooKeeper).await;
+    let relays = [site.ensemble().relay(0), site.ensemble().relay(0)];
+    relays[1].hold();
+    let members = site.ensemble().url_of(&[relays[0].address(), relays[1].address()]);
+    let url = format!("{members}{}?session-timeout=4s", site.root);
+    let keeper = Keeper::connect(&url).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let other = connect(&site.url()).await;
+    let waiter = spawn_waiter(&other, "a");
+
+    relays[1].release();
+    relays[0].hold();
+    assert!(timeout(Duration::from_millis(4_500), guard.lost()).await.is_err());
+    assert!(relays[0].held_bytes() > 0 && !waiter.is_finished());
+
+    relays[1].hold();
+    let successor = waiter.await.unwrap();
+    assert!(matches!(guard.state(), HoldState::Lost(_)), "two holders");
+    relays[0].release();
+    assert!(spawn_waiter(&keeper, "b").await.unwrap().token() > successor.token());
+}
+
+#[test(stores)]
+async fn a_short_session_timeout_is_raised_to_six_ticks() {
+    let site = Site::on(Store::ZooKeeper).await;
+    let keeper = Keeper::connect(&(site.url() + "?session-timeout=1m&tick=500s")).await;
+    let mutex = keeper
+        .unwrap()
+        .mutex("a")
+        .lease(Lease::renewed(Duration::from_secs(7_200)));
+    let left = mutex.lock().await.unwrap().remaining();
+    assert_eq!(left.as_secs().div_ceil(500), 6, "{left:?}");
+
+    let error = Keeper::connect(&(site.url() + "?tick=1800s")).await.unwrap_err();
+    assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
+}
+
+#[test(long)]
+async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
+    let ensemble = Ensemble::builder(Store::ZooKeeper)
+        .tick(Duration::from_secs(1))
+        .start()
+        .await;
+    let keeper = Keeper::connect(&(ensemble.url() + "?session-timeout=1s"))
+        .await
+        .unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    for round in 0..100 {
+        sleep(Duration::from_millis(100)).await;
+        // The latest heartbeat, which is less than a tick old, must not count.
+        assert!(round < 10 || guard.remaining() < Duration::from_secs(5));
+        assert_eq!(guard.state(), HoldState::Held);
+    }
+}
