@@ -1,6 +1,13 @@
 //! The session engine on the model of etcd, ZooKeeper and PostgreSQL.
 
+mod local_handoff;
 mod model;
+mod multi;
+mod operators;
+mod outages;
+mod periods;
+mod permits;
+mod records;
 mod site;
 
 use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};

@@ -41,6 +41,11 @@ impl Site {
         self.process_with(Keeper::builder(), SessionOptions::default()).await
     }
 
+    pub(super) async fn processes<const N: usize>(&self) -> [Process; N] {
+        let all = futures_util::future::join_all([(); N].map(|()| self.process())).await;
+        all.try_into().ok().unwrap()
+    }
+
     /// A process with this session timeout. It sends a heartbeat in each sixth of it.
     pub(super) async fn process_for(&self, session_timeout: Duration) -> Process {
         let options = SessionOptions {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::Error;
+use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
@@ -19,7 +19,7 @@ async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {
     site.relay.hold();
     let has_ended = async || !observer.inspect("a").await.unwrap().is_held();
     wait_until("the end of the session", PATIENCE, has_ended).await;
-    assert!(run.check().is_err(), "the hold outlives its session: {run:?}");
+    assert!(matches!(run.state(), HoldState::Lost(_)), "{run:?}");
     assert!(observer.job_lock("a").try_start().await.unwrap().is_none());
     let left = observer.inspect("a").await.unwrap().cooldown.unwrap();
     assert!(HOUR / 2 < left && left < HOUR, "{left:?}");

@@ -108,7 +108,7 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let (server, root, [keeper]) = shared().await;
     let granted = etcdctl(server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
-    etcdctl(server, &format!("put --lease {lease} {root}/mixed/{lease} peer"));
+    etcdctl(server, &format!("put --lease={lease} {root}/mixed/{lease} peer"));
     let (mutex, election) = (keeper.mutex("mixed"), keeper.election("mixed"));
     let is_refused = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
     let refusal = wait_until("another kind", PATIENCE, is_refused);

@@ -1,0 +1,136 @@
+//! What holders see when an operator unlocks by force or restores a backup, and what keepers tidy up.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Error, HoldState, Lease, LossReason};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, secs, timed};
+
+/// No renewal is due during a test.
+const LONG: Duration = secs(3_600);
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, operator) = (site.process_for(LONG).await, site.process().await);
+    let lease = Lease::renewed(LONG);
+    let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
+    let renewed = keeper.mutex("renewed").lease(lease).lock().await.unwrap();
+    let fixed = keeper.mutex("fixed").lease(Lease::fixed(LONG)).lock().await.unwrap();
+    let multi = keeper.multi_mutex(["m1", "m2"]).lease(lease).lock().await.unwrap();
+    let reader = keeper.rwlock("read").lease(lease).read().await.unwrap();
+    let permit = keeper.semaphore("permit").permits(2).lease(lease);
+    let permit = permit.acquire_many(2).await.unwrap();
+    // Each hold has its watch then.
+    sleep(secs(2)).await;
+    for (name, hold) in [
+        ("renewed", renewed.handle()),
+        ("fixed", fixed.handle()),
+        ("m2", multi.handle()),
+        ("read", reader.handle()),
+        ("permit", permit.handle()),
+    ] {
+        assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
+        // The event arrives with the operator's reply. One that names no removal takes a read, and a durable one.
+        let is_named = flavour != Postgres && name != "permit";
+        let reads = if is_named { Duration::ZERO } else { ROUND_TRIP * 2 };
+        assert_eq!(timed(hold.lost()).await, (LossReason::GoneOnServer, reads), "{name}");
+    }
+    assert_eq!(timed(operator.mutex("m1").lock()).await.1, ROUND_TRIP);
+
+    // The holder's own keeper removes the entry, so no watch is left to report that.
+    assert_eq!(spared.state(), HoldState::Held);
+    assert_eq!(keeper.force_unlock_holder("spared", spared.owner()).await, Ok(true));
+    assert_eq!(timed(spared.lost()).await, (LossReason::GoneOnServer, Duration::ZERO));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, operator) = (site.process().await, site.process().await);
+    let (young, granted) = (keeper.mutex("young").lock().await.unwrap(), Instant::now());
+    let extended = keeper.mutex("extended").lock().await.unwrap();
+    extended.extend(LONG).await.unwrap();
+    for name in ["young", "extended"] {
+        assert_eq!(operator.force_unlock(name).await, Ok(true));
+    }
+    sleep(ROUND_TRIP * 3).await;
+    let states = (young.state(), extended.state());
+    assert_eq!(states, (HoldState::Held, HoldState::Lost(LossReason::GoneOnServer)));
+    assert_eq!(young.lost().await, LossReason::GoneOnServer);
+    // A durable read confirms the first.
+    assert_eq!(granted.elapsed(), secs(1) + ROUND_TRIP * 2);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, other) = (site.process().await, site.process().await);
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    assert_eq!(keeper.force_unlock_holder("b", guard.owner()).await, Ok(false));
+    assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, opened) = (site.process().await, Instant::now());
+    let semaphore = keeper.semaphore("permits").permits(3);
+    let kept = keeper.multi_mutex(["kept", "kept too"]).lock().await.unwrap();
+    let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), site.enqueue(&keeper, "kept").await);
+    let job = keeper.job_lock("job").at_least(LONG);
+    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    let mutex = keeper.mutex("mutex").lock().await.unwrap();
+    let writer = keeper.rwlock("writer").write().await.unwrap();
+    let permits = semaphore.acquire_many(2).await.unwrap();
+    let backup = site.model.back_up();
+    mutex.unlock().await.unwrap();
+    writer.unlock().await.unwrap();
+    permits.unlock().await.unwrap();
+    site.model.restore(backup);
+
+    // The keeper checks its entries in each third of its session timeout.
+    let entries = || ["mutex", "writer", "permits", "job", "kept", "kept too"].map(|name| site.roles(name).len());
+    sleep_until(opened + secs(10) - ROUND_TRIP).await;
+    assert_eq!(entries(), [1, 1, 3, 1, 2, 1]);
+    sleep(ROUND_TRIP * 3).await;
+    assert_eq!(entries(), [0, 0, 1, 1, 2, 1]);
+    assert_eq!(semaphore.available_permits().await, Ok(2));
+    kept_permit.unlock().await.unwrap();
+    kept.unlock().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (earlier, holder) = (site.process().await, site.process_for(LONG).await);
+    let guard = holder.mutex("held").lock().await.unwrap();
+    earlier.semaphore("declared").try_set_permits(1).await.unwrap();
+    for (job, semaphore, length) in [("running", "lasting", LONG), ("ended", "expired", secs(2))] {
+        let semaphore = earlier.semaphore(semaphore);
+        assert_eq!(semaphore.try_set_permits_for(1, length).await, Ok(true));
+        drop(earlier.job_lock(job).at_least(length).try_start().await.unwrap());
+    }
+    earlier.close().await;
+
+    let (later, opened) = (site.process_for(secs(4)).await, site.network.now());
+    later.latch("latch").try_set_count(1).await.unwrap();
+    sleep(ms(3_900)).await;
+    assert!(site.model.record("expired").is_some());
+    sleep(ms(400)).await;
+    let mut names = site.model.names();
+    names.retain(|name| !name.starts_with("lockkeeper_"));
+    assert_eq!(names, ["declared", "held", "lasting", "latch", "running"]);
+    assert_eq!(
+        (site.roles("running"), guard.state()),
+        (vec!["cooldown"], HoldState::Held)
+    );
+    // The sweep starts one timeout after the session, which is older than the process record.
+    let listing = later.link.calls(&Matcher::kind(CallKind::List))[0].at;
+    assert_eq!(listing + ROUND_TRIP - opened, secs(4));
+}

@@ -1,0 +1,102 @@
+//! Holders and waiters whose connection or session fails.
+
+use futures_util::future::poll_immediate;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Error, HoldState, Lease};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, locking, ms, secs, soon, timed, until};
+
+/// The server gets each heartbeat of the first session, so it keeps that for longer than the keeper relies on it.
+#[test(paused, model = Flavour::ALL)]
+async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process_for(secs(5)).await);
+    let (held, waiter) = (holder.mutex("a").lock().await.unwrap(), site.enqueue(&other, "a").await);
+    let heartbeats = other.link.on(Matcher::kind(CallKind::Heartbeat)).lose_replies();
+    other.link.on(Matcher::kind(CallKind::Close)).black_hole().fired().await;
+    heartbeats.remove();
+    let old_session_ends = Instant::now() + site.model.session_time_left(&other.link).unwrap();
+    until("a second entry of the waiter", || site.roles("a").len() == 3).await;
+    let entries = site.model.entries("a");
+    assert_eq!(entries[1], entries[2]);
+
+    let token = held.token();
+    held.unlock().await.unwrap();
+    let (guard, granted) = soon("the grant", waiter).await.unwrap().unwrap();
+    assert!(guard.token() > token);
+    // ZooKeeper's event does not say that no entry is left ahead, so the waiter reads.
+    let reads = u32::from(flavour == ZooKeeper);
+    assert_eq!(granted - old_session_ends, ms(1) + ROUND_TRIP * reads);
+    let late = holder.mutex("a").wait(secs(7)).lock().await;
+    assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+/// The first release is not sent, and the retry finds the entry gone, because its task has removed it meanwhile.
+#[test(paused, model = Flavour::ALL)]
+async fn an_unlock_during_an_outage_reports_no_loss(flavour: Flavour) {
+    for outage in [1, 20, 200, 700].map(ms) {
+        let site = Site::on(flavour);
+        let process = site.process().await;
+        let guard = process.mutex("a").lock().await.unwrap();
+        site.model.crash();
+        let end_of_outage = async {
+            sleep(outage).await;
+            site.model.restart();
+        };
+        let (outcome, ()) = tokio::join!(guard.run(async |_| ()), end_of_outage);
+        assert_eq!((outcome, site.roles("a").len()), (Ok(()), 0), "{outage:?}");
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process_for(secs(300)).await);
+    let (held, lease) = (holder.mutex("a").lock().await.unwrap(), Lease::fixed(secs(120)));
+    let replies = other.link.on(Matcher::any()).hold_replies();
+    let waiter = locking(&other.mutex("a").lease(lease));
+    sleep(ms(3_500)).await;
+    replies.release();
+    until("the watch", || other.link.count(&Matcher::kind(CallKind::Watch)) == 1).await;
+    sleep(ROUND_TRIP).await;
+    held.unlock().await.unwrap();
+    let (guard, granted) = waiter.await.unwrap().unwrap();
+    let (drift, margin) = (ms(1_202), secs(1));
+    assert_eq!(guard.remaining() + granted.elapsed(), secs(120) - drift - margin);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
+    let site = Site::on(flavour);
+    // No heartbeat falls into the wait.
+    let (holder, other) = (site.process().await, site.process_for(secs(300)).await);
+    let _held = holder.mutex("a").lock().await.unwrap();
+    let mutex = other.mutex("a").wait(secs(14));
+    let ((result, took), ()) = tokio::join!(timed(mutex.lock()), async {
+        sleep(ms(300)).await;
+        other.link.partition();
+    });
+    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_eq!(took, secs(14));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process_for(secs(4)).await);
+    let (_held, mutex) = (holder.mutex("a").lock().await.unwrap(), other.mutex("a"));
+    let mut stalled = Box::pin(mutex.lock());
+    assert!(poll_immediate(&mut stalled).await.is_none());
+    sleep(secs(10)).await;
+    assert_eq!(site.roles("a").len(), 2);
+
+    site.model.break_watches();
+    let broke = site.network.now();
+    until("the removal", || site.roles("a").len() == 1).await;
+    // The news of the break, the pause after a failed watch, and one session timeout.
+    let removal = other.link.calls(&Matcher::kind(CallKind::Remove))[0].at;
+    assert_eq!(removal - broke, ms(1) + ms(100) + secs(4));
+}

@@ -1,0 +1,196 @@
+//! Many callers that want permits at the same time.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use lockkeeper::{Error, LossReason, Semaphore, SemaphorePermit, Unlocked};
+use tokio::time::sleep;
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, soon, spawn, timed, until};
+
+const NAME: &str = "pool";
+
+/// Long enough for the requests of one step, and shorter than any retry.
+const FEW_REQUESTS: Duration = ms(20);
+
+type Acquiring<'a> = BoxFuture<'a, Result<SemaphorePermit, Error>>;
+
+/// Counts the permits and the applicants that the server has.
+fn stored(site: &Site) -> [usize; 2] {
+    ["permit", "applicant"].map(|wanted| site.roles(NAME).iter().filter(|role| **role == wanted).count())
+}
+
+/// Enqueues callers in order.
+async fn queued(semaphore: &Semaphore, count: usize) -> Vec<Acquiring<'_>> {
+    let mut queue: Vec<_> = (0..count).map(|_| semaphore.acquire().boxed()).collect();
+    // The first caller is in the wait queue once it has been polled after its refusal. Until then others are not.
+    tokio::select! {
+        biased;
+        result = &mut queue[0] => panic!("{result:?}"),
+        () = sleep(FEW_REQUESTS) => {}
+    }
+    assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
+    queue
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, other) = (site.process().await, site.process().await);
+    let all = other.semaphore(NAME).permits(100).acquire_many(100).await.unwrap();
+    let semaphore = keeper.semaphore(NAME);
+    let mut queue = queued(&semaphore, 150).await;
+    let before = keeper.round_trips();
+    all.unlock().await.unwrap();
+    let permits = soon("the first hundred", join_all(queue.drain(..100))).await;
+    assert!(permits.iter().all(Result::is_ok));
+    // A caller alone needs two.
+    assert_eq!(keeper.round_trips() - before, 17);
+    sleep(FEW_REQUESTS).await;
+    assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
+    assert_eq!((stored(&site), semaphore.acquired_permits().await), ([100, 1], Ok(100)));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn concurrent_tries_take_exactly_the_free_permits(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let semaphores = site.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
+    semaphores[0].set_permits(130).await.unwrap();
+    let tries = semaphores.iter().cycle().take(200).map(Semaphore::try_acquire);
+    let (granted, refused): (Vec<_>, Vec<_>) = join_all(tries).await.into_iter().partition(Result::is_ok);
+    assert!(refused.iter().all(|result| matches!(result, Err(Error::Busy { .. }))));
+    assert_eq!((granted.len(), stored(&site)), (130, [130, 0]));
+    assert_eq!(semaphores[0].acquired_permits().await, Ok(130));
+}
+
+/// All callers find the permits available at the same time.
+#[test(paused, model = Flavour::ALL)]
+async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keepers, inside) = (site.processes::<6>().await, Cell::new(0));
+    let callers = keepers.iter().zip(0..).map(async |(keeper, number)| {
+        let semaphore = keeper.semaphore(NAME).permits(3);
+        for round in 0..10 {
+            let wanted = 1 + (number + round) % 3;
+            let permit = match semaphore.try_acquire_many(wanted).await {
+                Err(Error::Busy { .. }) => semaphore.acquire_many(wanted).await,
+                tried => tried,
+            };
+            inside.set(inside.get() + wanted);
+            assert!(inside.get() <= 3);
+            sleep(ROUND_TRIP * 2).await;
+            inside.set(inside.get() - wanted);
+            permit.unwrap().unlock().await.unwrap();
+        }
+    });
+    soon("all rounds", join_all(callers)).await;
+    assert_eq!(keepers[0].semaphore(NAME).available_permits().await, Ok(3));
+}
+
+/// The first waiter wants more than there are, and the third must not take the free permit from the second.
+#[test(paused, model = Flavour::ALL)]
+async fn permits_go_to_processes_in_arrival_order(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keepers = site.processes::<4>().await;
+    let held = keepers[3].semaphore(NAME).permits(2).acquire().await.unwrap();
+    let mut waits = Vec::new();
+    for (keeper, wanted) in keepers.iter().zip([3, 2, 1]) {
+        let semaphore = keeper.semaphore(NAME);
+        waits.push(spawn(async move { semaphore.acquire_many(wanted).await }));
+        sleep(FEW_REQUESTS).await;
+        assert_eq!(stored(&site), [1, waits.len()]);
+    }
+    drop(held);
+    for (wait, expected) in waits.drain(1..).zip([[2, 2], [1, 1]]) {
+        sleep(FEW_REQUESTS).await;
+        assert_eq!(stored(&site), expected);
+        drop(wait.now_or_never().unwrap().unwrap().unwrap());
+    }
+    waits[0].abort();
+    sleep(FEW_REQUESTS).await;
+    assert_eq!(stored(&site), [0, 0]);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn followers_leave_permits_to_an_earlier_waiter(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, other) = (site.process().await, site.process().await);
+    let semaphore = keeper.semaphore(NAME).permits(20);
+    let held = join_all((0..20).map(|_| semaphore.acquire())).await;
+    let large = other.semaphore(NAME);
+    let large = spawn(async move { large.acquire_many(20).await });
+    until("the earlier waiter", || stored(&site) == [20, 1]).await;
+    let mut queue = queued(&semaphore, 20).await;
+    let mut held = held.into_iter().map(|permit| permit.unwrap().unlock());
+    let releases = async {
+        for left in [20, 15, 10, 5] {
+            sleep(FEW_REQUESTS).await;
+            assert_eq!(stored(&site), [left, 2]);
+            assert!(join_all(held.by_ref().take(5)).await.iter().all(Result::is_ok));
+        }
+        soon("the earlier waiter", large).await.unwrap().unwrap()
+    };
+    tokio::select! {
+        biased;
+        result = &mut queue[0] => panic!("a later waiter got {result:?}"),
+        _all = releases => {}
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let semaphore = keeper.semaphore(NAME);
+    semaphore.set_permits(30).await.unwrap();
+    keeper.link.on(commits(NAME)).nth(1).lose_replies();
+    let mut callers: Vec<_> = (0..30).map(|_| semaphore.acquire().boxed()).collect();
+    tokio::select! {
+        biased;
+        results = join_all(&mut callers) => panic!("{results:?}"),
+        () = sleep(FEW_REQUESTS) => assert_eq!(stored(&site), [30, 0]),
+    }
+    // The first half of the callers cancel, and the others retry.
+    callers.drain(..15);
+    let permits = soon("the retries", join_all(callers)).await;
+    sleep(FEW_REQUESTS).await;
+    assert_eq!(stored(&site), [15, 0]);
+    for permit in permits {
+        permit.unwrap().unlock().await.unwrap();
+    }
+    assert_eq!(stored(&site), [0, 0]);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, other) = (site.process().await, site.process().await);
+    let semaphore = keeper.semaphore(NAME).permits(3);
+    keeper.link.on(commits(NAME)).nth(1).lose_replies();
+    tokio::select! {
+        biased;
+        permit = semaphore.acquire_many(2) => panic!("{permit:?}"),
+        () = sleep(FEW_REQUESTS) => assert_eq!(stored(&site), [2, 0]),
+    }
+    let (all, took) = timed(other.semaphore(NAME).acquire_many(3)).await;
+    assert_eq!(all.unwrap().num_permits(), 3);
+    // The keeper reads, waits out the response limit, settles, reads and removes. The waiter reads and adds.
+    assert_eq!(FEW_REQUESTS + took, ms(2_000) + ROUND_TRIP * 6);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_permit_that_is_gone_fails_no_other_release(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (keeper, operator) = (site.process().await, site.process().await);
+    let semaphore = keeper.semaphore(NAME).permits(20);
+    let held = join_all((0..20).map(|_| semaphore.acquire().map(Result::unwrap))).await;
+    let id = held[10].ids().next().unwrap();
+    assert_eq!(operator.force_unlock_holder(NAME, id).await, Ok(true));
+    let mut results = join_all(held.into_iter().map(SemaphorePermit::unlock)).await;
+    assert_eq!(results.remove(10), Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_eq!(results, vec![Ok(Unlocked::Freed); 19]);
+    assert_eq!(semaphore.acquired_permits().await, Ok(0));
+}

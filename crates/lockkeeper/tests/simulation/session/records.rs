@@ -1,0 +1,203 @@
+//! Semaphores, latches and barriers with lost replies, competing processes and dead ones.
+
+use futures_util::future::{join_all, poll_immediate};
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
+use lockkeeper::{Barrier, Effect, Error, LatchEnd};
+use tokio::time::sleep;
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed, until};
+
+/// The start of the names under which a keeper stores the receipts for its writes.
+const RECEIPTS: &str = "lockkeeper_result";
+
+/// The record is deleted and created again before the retry, so it cannot say what happened.
+#[test(paused, model = Flavour::ALL)]
+async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let (latch, other) = (keeper.latch("l"), site.process().await.latch("l"));
+    other.try_set_count(2).await.unwrap();
+    keeper.link.on(commits("l")).nth(1).inject(Fault::DelayReply(secs(5)));
+    let (left, ()) = tokio::join!(latch.count_down(), async {
+        sleep(ROUND_TRIP * 2).await;
+        assert_eq!(other.count_down().await, Ok(0));
+        assert_eq!(other.try_set_count(2).await, Ok(true));
+    });
+    assert_eq!((left, other.count().await), (Ok(1), Ok(2)));
+    assert_eq!(keeper.link.count(&commits("l")), 1);
+    site.is_without(RECEIPTS).await;
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_count_down_is_not_repeated_in_a_new_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process_for(secs(3)).await;
+    let (latch, other) = (keeper.latch("l"), site.process().await.latch("l"));
+    other.try_set_count(5).await.unwrap();
+    let write = keeper.link.on(commits("l")).nth(1).lose_replies();
+    let (left, ()) = tokio::join!(latch.count_down(), async {
+        write.fired().await;
+        sleep(ROUND_TRIP).await;
+        keeper.link.partition();
+        // The receipt ends with the session.
+        site.is_without(RECEIPTS).await;
+        keeper.link.heal();
+    });
+    assert_eq!(left.unwrap_err().effect(), Effect::Possible);
+    assert_eq!((latch.count().await, keeper.link.count(&commits("l"))), (Ok(4), 1));
+    assert_eq!(keeper.link.count(&Matcher::kind(CallKind::Open)), 2);
+}
+
+/// The late request expects no record, and finds none again.
+#[test(paused, model = Flavour::ALL)]
+async fn a_change_that_arrives_after_its_retry_has_no_effect(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let (semaphore, late) = (
+        keeper.semaphore("s"),
+        keeper.link.on(commits("s")).nth(1).hold_requests(),
+    );
+    assert_eq!(semaphore.add_permits(3).await, Ok(()));
+    assert_eq!(
+        (semaphore.total_permits().await, keeper.link.count(&commits("s"))),
+        (Ok(3), 2)
+    );
+    assert_eq!(semaphore.remove().await, Ok(true));
+    late.release();
+    site.network.settled().await;
+    assert_eq!((site.model.record("s"), semaphore.total_permits().await), (None, Ok(0)));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let (barrier, other) = (keeper.barrier("b", 2), site.process().await.barrier("b", 2));
+    // Without a record, the first write would only create that.
+    other.reset().await.unwrap();
+    for index in [0, 1] {
+        let arrival = keeper.link.on(commits("b")).nth(1).lose_replies();
+        let arrive = async |barrier: &Barrier, index| {
+            sleep(ms(20) * index).await;
+            soon("the round", barrier.wait()).await.unwrap()
+        };
+        let (unanswered, answered) = tokio::join!(arrive(&barrier, index), arrive(&other, 1 - index));
+        assert_eq!((unanswered.round, unanswered.index), (answered.round, index));
+        assert_eq!((other.waiting().await, other.is_broken().await), (Ok(0), Ok(false)));
+        assert_eq!(arrival.times_fired(), 1);
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let (barrier, requests) = (keeper.barrier("b", 2), keeper.link.on(Matcher::any()).hold_requests());
+    assert!(barrier.clone().limit(ms(200)).wait().await.is_err());
+    assert_eq!(site.model.record("b"), None);
+    requests.release();
+    sleep(ms(20)).await;
+    assert_eq!(site.process().await.barrier("b", 2).is_broken().await, Ok(true));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn competing_count_downs_all_succeed_and_leave_nothing(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keepers = site.processes::<8>().await;
+    let latch = keepers[0].latch("done");
+    latch.try_set_count(1_200).await.unwrap();
+    let callers = keepers.iter().cycle().take(400).map(async |keeper| {
+        let count_down = async || keeper.latch("done").count_down().await.unwrap();
+        [count_down().await, count_down().await, count_down().await]
+    });
+    let (end, counts) = tokio::join!(soon("the latch", latch.wait()), join_all(callers));
+    let mut counts = counts.concat();
+    counts.sort_unstable();
+    assert_eq!((end, counts), (Ok(LatchEnd::Open), (0..1_200).collect()));
+    site.is_without("done").await;
+    site.is_without(RECEIPTS).await;
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let (semaphore, other) = (keeper.semaphore("s"), site.process().await.semaphore("s"));
+    other.set_permits(5).await.unwrap();
+    let drain = keeper.link.on(commits("s").containing("total=0")).hold_requests();
+    let (drained, _permit) = tokio::join!(semaphore.drain_permits(), async {
+        soon("the request", drain.fired()).await;
+        let permit = other.try_acquire_many(2).await.unwrap();
+        drain.release();
+        permit
+    });
+    assert_eq!((drained, other.total_permits().await), (Ok(3), Ok(2)));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_cancelled_wait_leaves_the_latch_at_the_next_clean_up(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let latch = keeper.latch("l");
+    latch.try_set_count(1).await.unwrap();
+    tokio::select! {
+        biased;
+        end = latch.wait() => panic!("{end:?}"),
+        () = sleep(ms(20)) => assert_eq!(site.roles("l").len(), 1),
+    }
+    let answered = keeper
+        .link
+        .calls(&Matcher::kinds([CallKind::Read, CallKind::Commit]))
+        .pop()
+        .unwrap()
+        .at
+        + ROUND_TRIP;
+    until("the removal", || site.roles("l").is_empty()).await;
+    let removal = keeper.link.calls(&Matcher::kind(CallKind::Remove).named("l"))[0].at;
+    // The clean-up reads first.
+    assert_eq!(removal - answered, ms(500) + ROUND_TRIP);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (dying, keeper) = (site.process_for(secs(3)).await, site.process().await);
+    let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
+    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3).limit(secs(60)));
+    let mut wait = Box::pin(barrier.wait());
+    assert!(poll_immediate(&mut wait).await.is_none());
+    sleep(ms(20)).await;
+    assert_eq!(site.roles("b"), ["participant"]);
+    dying.link.crash();
+    let (left, semaphore) = (
+        site.model.session_time_left(&dying.link).unwrap(),
+        keeper.semaphore("s"),
+    );
+    let ((met, broke), (permit, granted)) = tokio::join!(timed(other.wait()), timed(semaphore.acquire()));
+    assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
+    assert_eq!(permit.unwrap().num_permits(), 1);
+    // Each gets the event, reads and writes. The participant also tidies up before it returns.
+    assert_eq!(
+        [broke - left, granted - left],
+        [5, 2].map(|requests| ms(1) + ROUND_TRIP * requests)
+    );
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (creator, keeper) = (site.process().await, site.process().await);
+    for name in ["listed", "reused"] {
+        assert_eq!(creator.semaphore(name).try_set_permits_for(1, ms(500)).await, Ok(true));
+    }
+    creator.link.crash();
+    sleep(ms(490)).await;
+    let early = keeper.mutex("reused").try_lock().await;
+    assert!(matches!(early, Err(Error::WrongKind { .. })), "{early:?}");
+    sleep(ms(10)).await;
+    drop(keeper.mutex("reused").try_lock().await.unwrap());
+    assert!(site.model.record("listed").is_some());
+    assert_eq!(keeper.scan("listed").unwrap().next().await, Ok(None));
+    assert_eq!(site.model.record("listed"), None);
+}
