@@ -15,10 +15,13 @@ mod token_blocks;
 mod zookeeper;
 
 use lockkeeper::{Error, Keeper, MutexGuard};
-use lockkeeper_testkit::wait_until;
+use lockkeeper_testkit::{SessionStore, Store, wait_until};
 use tokio::task::JoinHandle;
 
 use crate::fixture::PATIENCE;
+
+const ETCD: SessionStore = SessionStore::Consensus(Store::Etcd);
+const ZOOKEEPER: SessionStore = SessionStore::Consensus(Store::ZooKeeper);
 
 /// Starts to lock a mutex, and returns once its queue has grown.
 async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {

@@ -6,7 +6,7 @@ use futures_util::future::{OptionFuture, join_all};
 use lockkeeper::{Keeper, MultiLock, Token};
 use lockkeeper_testkit::{RedisServer, with_parameters};
 
-use super::PATIENCE;
+use super::{ETCD, PATIENCE, ZOOKEEPER};
 use crate::fixture::{LASTING, SessionStore, Site};
 
 /// A row with one fence for each store.
@@ -16,7 +16,7 @@ struct Row {
     count: u32,
 }
 
-#[test(multi_thread, stores = SessionStore::ALL)]
+#[test(multi_thread, stores = [ETCD], long = [ZOOKEEPER, SessionStore::Postgres])]
 async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: SessionStore) {
     let redis = RedisServer::start();
     let (old, new) = (redis.url(), with_parameters(&Site::on(store).await.url(), LASTING));

@@ -5,7 +5,7 @@ use lockkeeper::{Keeper, LatchEnd};
 use lockkeeper_testkit::wait_until;
 use tokio::time::timeout;
 
-use super::PATIENCE;
+use super::{ETCD, PATIENCE, ZOOKEEPER};
 use crate::fixture::{LASTING, SessionStore, Site};
 
 /// Part of each request that writes a record for an operation.
@@ -65,7 +65,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
 }
 
 /// Each process has more participants than fit into one transaction.
-#[test(multi_thread, stores = SessionStore::ALL)]
+#[test(multi_thread, stores = [ETCD], long = [ZOOKEEPER, SessionStore::Postgres])]
 async fn a_large_barrier_opens_and_ends_with_its_keepers(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(2).await;

@@ -9,7 +9,11 @@ use crate::fixture::PATIENCE;
 
 pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
     let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
-    while let Some(found) = scan.next().await.unwrap() {
+    let mut next = async || match scan.next().await {
+        Err(error) if error.is_unreachable() => Err(error),
+        answer => Ok(answer.unwrap()),
+    };
+    while let Some(found) = wait_until("a page", PATIENCE, &mut next).await {
         names.insert(found.name);
     }
     names
@@ -78,7 +82,7 @@ async fn a_scan_continues_after_its_first_page() {
     let mut guards = Vec::new();
     for group in 0..11 {
         let names = (0..100).map(|member| format!("{group}:{member}"));
-        guards.push(keeper.multi_mutex(names).lock().await.unwrap());
+        guards.push(keeper.multi_mutex(names).wait(PATIENCE).lock().await.unwrap());
     }
     assert_eq!(scanned(&keeper, "*:0").await.len(), 11);
 }

@@ -12,8 +12,8 @@ const URL_VARIABLE: &str = "LOCKKEEPER_QUEUE_URL";
 
 const WAITERS: i32 = 200;
 
-/// One copy of the queue is about twice as large, on average.
-const MAX_KIB_PER_WAITER: i32 = 40;
+/// A waiter takes about 20 KiB, and a copy of the queue would add about 75.
+const MAX_KIB_PER_WAITER: i32 = 50;
 
 /// Each entry has its name in its key, so a long name makes a copy of the queue easy to see.
 fn long_name() -> String {
@@ -58,5 +58,4 @@ async fn waiters_keep_no_copy_of_the_queue() {
     assert!(output.status.success(), "{output:?}");
     let kib: i32 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
     assert!(kib < MAX_KIB_PER_WAITER, "{kib} KiB for each waiter");
-    println!("KIB {kib}");
 }
