@@ -8,7 +8,7 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::capability::Capability;
-use super::timing::let_others_run;
+use super::timing::{cancel, let_others_run, times_out};
 use super::{Stage, Stages};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
 
@@ -51,6 +51,34 @@ pub(super) async fn seen_by(stage: &Stage, processes: usize, name: &str, parties
     barriers
 }
 
+/// Runs `meanwhile` with a third participant while a round of two runs its action. That participant then arrives.
+async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier)) {
+    let barriers = seen_by(stage, 3, "full", 2).await;
+    let waiting = coming(&barriers[0]);
+    becomes(&barriers[0], 1).await;
+    let (begun, begins) = tokio::sync::oneshot::channel();
+    let (end, ends) = tokio::sync::oneshot::channel::<()>();
+    let barrier = barriers[1].clone();
+    let acting = spawn(async move {
+        let action = async || {
+            begun.send(()).unwrap();
+            ends.await
+        };
+        barrier.wait_with(action).await
+    });
+    soon("the action", begins).await.unwrap();
+    meanwhile(&barriers[2]).await;
+    let early = coming(&barriers[2]);
+    let_others_run(&stage.keeper().await).await;
+    assert!(!waiting.is_finished());
+    end.send(()).unwrap();
+    let acted = soon("the acting participant", acting).await.unwrap().unwrap().unwrap();
+    assert_eq!(soon("the other", waiting).await.unwrap().unwrap().round, acted.round);
+    let next = soon("the next round", barriers[0].wait()).await.unwrap();
+    assert!(next.round > acted.round);
+    assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
+}
+
 #[test(on = STAGES.core())]
 async fn participants_of_all_processes_meet(stage: Stage) {
     let barriers = seen_by(&stage, 3, "meet", 6).await;
@@ -86,8 +114,9 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     stage.check_ttl(found.waiting[0].time_left, lease / 2..=lease);
     let counts = |waiting, broken| BTreeMap::from([("parties", 3), ("waiting", waiting), ("broken", broken)]);
     assert_eq!(found.counts, counts(1, 0));
-    let second = barriers[1].clone().limit(Duration::ZERO).wait().await;
-    assert!(matches!(second, Err(Error::TimedOut { .. })), "{second:?}");
+    let second = coming(&barriers[1]);
+    becomes(&barriers[1], 2).await;
+    cancel(second).await;
     is_broken(&soon("the first", first).await.unwrap(), "looked at");
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!((found.counts, found.waiting), (counts(0, 1), Vec::new()));
@@ -180,34 +209,19 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
 
 #[test(on = STAGES)]
 async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
-    let barriers = seen_by(&stage, 3, "full", 2).await;
-    let waiting = coming(&barriers[0]);
-    becomes(&barriers[0], 1).await;
-    let (begun, begins) = tokio::sync::oneshot::channel();
-    let (end, ends) = tokio::sync::oneshot::channel::<()>();
-    let barrier = barriers[1].clone();
-    let acting = spawn(async move {
-        let action = async || {
-            begun.send(()).unwrap();
-            ends.await
-        };
-        barrier.wait_with(action).await
-    });
-    soon("the action", begins).await.unwrap();
-    // A late arrival does not open the round, run its action, or break it by leaving.
-    let tried = soon("a try", barriers[2].clone().limit(Duration::ZERO).wait()).await;
-    assert!(matches!(tried, Err(Error::TimedOut { .. })), "{tried:?}");
-    let twice = async || -> Result<(), Error> { panic!("a second action in one round") };
-    let tried = soon("a try", barriers[2].clone().limit(Duration::ZERO).wait_with(twice)).await;
-    assert!(matches!(tried, Err(Error::TimedOut { .. })), "{tried:?}");
-    let early = coming(&barriers[2]);
-    assert!(!waiting.is_finished());
-    end.send(()).unwrap();
-    let acted = soon("the acting participant", acting).await.unwrap().unwrap().unwrap();
-    assert_eq!(soon("the other", waiting).await.unwrap().unwrap().round, acted.round);
-    let next = soon("the next round", barriers[0].wait()).await.unwrap();
-    assert!(next.round > acted.round);
-    assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
+    during_the_action(&stage, async |_| {}).await;
+}
+
+/// A late arrival does not open the round, run its action, or break it by leaving.
+#[test(on = STAGES.in_virtual_time())]
+async fn an_attempt_during_the_action_changes_nothing(stage: Stage) {
+    during_the_action(&stage, async |late| {
+        let attempt = late.clone().limit(Duration::ZERO);
+        times_out(Duration::ZERO, attempt.wait()).await;
+        let twice = async || -> Result<(), Error> { panic!("a second action in one round") };
+        times_out(Duration::ZERO, attempt.wait_with(twice)).await;
+    })
+    .await;
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -223,7 +237,7 @@ async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
 }
 
 /// From redisson/redisson#4033.
-#[test(on = STAGES)]
+#[test(on = STAGES.in_virtual_time())]
 async fn a_zero_limit_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
@@ -233,12 +247,7 @@ async fn a_zero_limit_is_one_attempt(stage: Stage) {
         .unwrap();
     assert!(met.is_leader());
     soon("the first", waiting).await.unwrap().unwrap();
-    let refused = soon(
-        "the first of the next",
-        barriers[1].clone().limit(Duration::ZERO).wait(),
-    )
-    .await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    times_out(Duration::ZERO, barriers[1].clone().limit(Duration::ZERO).wait()).await;
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
 

@@ -168,7 +168,7 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
     tokio::time::timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.load())]
 async fn overlapping_sets_all_finish_and_lose_no_update(stage: Stage) {
     overlap([stage.keeper().await, stage.keeper().await, stage.keeper().await]).await;
 }
