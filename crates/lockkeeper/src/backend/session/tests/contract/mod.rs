@@ -7,6 +7,7 @@ mod promises;
 mod subject;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
@@ -24,18 +25,23 @@ async fn a_store_keeps_its_promises(place: Where) {
     promises::check_all(&Subject::start(place).await).await;
 }
 
-/// A seed that is always the same, and one that is new.
 #[test(wire = [Etcd, ZooKeeper, Postgres])]
 async fn a_store_answers_like_its_model(flavour: Flavour) {
-    for seed in [walk::SEED, fastrand::u64(..)] {
-        let (real, model) = (answers(Real(flavour), seed).await, answers(Model(flavour), seed).await);
-        if let Some(step) = (0..real.len()).find(|&step| real.get(step) != model.get(step)) {
-            let before = real[step.saturating_sub(5)..step].join("\n");
-            panic!(
-                "seed {seed}, after\n{before}\nstore: {}\nmodel: {}",
-                real[step], model[step]
-            );
-        }
+    compare(flavour, walk::SEED).await;
+}
+
+#[test(long = [Etcd, ZooKeeper, Postgres])]
+async fn a_store_answers_like_its_model_with_new_seeds(flavour: Flavour) {
+    for _ in 0..5 {
+        compare(flavour, fastrand::u64(..)).await;
+    }
+}
+
+async fn compare(flavour: Flavour, seed: u64) {
+    let (real, model) = (answers(Real(flavour), seed).await, answers(Model(flavour), seed).await);
+    if let Some(step) = (0..real.len()).find(|&step| real[step] != model[step]) {
+        let (before, real, model) = (real[step.saturating_sub(5)..step].join("\n"), &real[step], &model[step]);
+        panic!("seed {seed}, after\n{before}\nstore: {real}\nmodel: {model}");
     }
 }
 
@@ -48,11 +54,11 @@ async fn answers(place: Where, seed: u64) -> Vec<String> {
 /// So the comparison fails if a store has the model of another.
 #[test(paused)]
 async fn the_walk_tells_the_flavours_apart() {
-    for one in Flavour::ALL {
-        for other in Flavour::ALL {
-            let is_alike = answers(Model(one), walk::SEED).await == answers(Model(other), walk::SEED).await;
-            assert_eq!(is_alike, one == other, "{one:?} and {other:?}");
-        }
+    let mut walks = BTreeSet::new();
+    for flavour in Flavour::ALL {
+        let walk = answers(Model(flavour), walk::SEED).await;
+        assert_eq!(walk, answers(Model(flavour), walk::SEED).await);
+        assert!(walks.insert(walk), "{flavour:?} answers like another flavour");
     }
 }
 

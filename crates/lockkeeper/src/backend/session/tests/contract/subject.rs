@@ -41,6 +41,7 @@ impl Subject {
         let (flavour, url, relay) = match place {
             Where::Model(flavour) => {
                 let network = Network::new();
+                network.set_latency(Duration::ZERO);
                 let model = SessionModel::new(&network, flavour);
                 return Self::Model(flavour, network, model);
             }
@@ -145,7 +146,11 @@ impl Subject {
 
     pub(super) fn hold_replies(&self) -> HeldBack<'_> {
         match self {
-            Self::Model(_, network, _) => HeldBack::Model(network, network.on(Matcher::any()).hold_replies()),
+            Self::Model(_, network, _) => {
+                // The reply must arrive later than it was held back.
+                network.set_latency(Duration::from_millis(1));
+                HeldBack::Model(network, network.on(Matcher::any()).hold_replies())
+            }
             Self::Real(.., relay) => {
                 relay.hold_replies();
                 HeldBack::Real(relay)

@@ -228,8 +228,10 @@ impl Walk<'_> {
 
     async fn remove(&mut self, index: usize) -> String {
         let mut entries = self.some_entries(index);
-        // PostgreSQL gives a new cooldown the key of an earlier one of the same run.
-        entries.dedup_by(|one, other| one.key == other.key);
+        // PostgreSQL and ZooKeeper give a new cooldown the key of an earlier one of the same run.
+        let is_reusable = |entry: &Entry| entry.role == Role::Cooldown;
+        let gone = self.names[index].gone.clone().filter(is_reusable);
+        entries.retain(|entry| gone.as_ref().is_none_or(|gone| label(gone) != label(entry)));
         let removed = self.session().remove(&entries).await.unwrap();
         format!("removed {removed} of {}{}", entries.len(), self.read(index).await)
     }
