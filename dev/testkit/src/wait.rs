@@ -94,3 +94,23 @@ pub async fn wait_until<O: Observation>(
         real_time::sleep(pause_after(start.elapsed())).await;
     }
 }
+
+/// Like [`wait_until`], but blocks the thread. It cannot interrupt a check that hangs.
+///
+/// # Panics
+///
+/// With the description and the last observation, if the state is not reached within `limit`.
+#[track_caller]
+pub fn block_until<O: Observation>(description: &str, limit: Duration, mut check: impl FnMut() -> O) -> O::Reached {
+    let start = Instant::now();
+    loop {
+        match check().reached() {
+            Ok(reached) => return reached,
+            Err(seen) => assert!(
+                start.elapsed() < limit,
+                "waited {limit:?} for {description}: last seen {seen:?}"
+            ),
+        }
+        std::thread::sleep(pause_after(start.elapsed()));
+    }
+}

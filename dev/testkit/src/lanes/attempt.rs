@@ -1,10 +1,11 @@
 //! Runs one test once, on a thread of its own.
 
 use std::any::Any;
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::fmt::Display;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 
 use super::Row;
@@ -15,7 +16,12 @@ use super::gate::assert_servers_are_allowed;
 /// `Error::Busy` and `try_` are in the text of a failed assertion that a second caller is refused.
 const SIGNS_OF_DANGER: [&str; 6] = ["two hold", "overlap", "token", "guard {", "error::busy", "try_"];
 
+/// Counts the panics with such a sign on threads that tests have started. It is unknown which test that was.
+static STRAY_DANGERS: AtomicU64 = AtomicU64::new(0);
+
 thread_local! {
+    /// On the thread of a test: whether it, or a task on it, has panicked with a sign of danger.
+    static OWN_DANGER: OnceCell<Arc<AtomicBool>> = const { OnceCell::new() };
     static SKIP_REASON: RefCell<Option<String>> = const { RefCell::new(None) };
     static PANIC_LOCATION: RefCell<String> = const { RefCell::new(String::new()) };
 }
@@ -53,13 +59,22 @@ fn message_of(payload: &dyn Any) -> String {
     text.unwrap_or("a panic without a message").to_owned()
 }
 
-/// Makes each thread remember where it panicked last.
-pub(super) fn record_panic_locations() {
+/// Records where each thread panicked last, and each sign of danger.
+///
+/// A test's own message is not enough: a scope of threads, for example, replaces the message of a thread.
+pub(super) fn record_panics() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         // The thread may be ending.
         let _ = PANIC_LOCATION.try_with(|last| last.replace(location));
+        let message = message_of(panic.payload()).to_lowercase();
+        if SIGNS_OF_DANGER.iter().any(|sign| message.contains(sign)) {
+            match OWN_DANGER.try_with(|own| own.get().cloned()) {
+                Ok(Some(own)) => own.store(true, Ordering::SeqCst),
+                _ => drop(STRAY_DANGERS.fetch_add(1, Ordering::SeqCst)),
+            }
+        }
         print(panic);
     }));
 }
@@ -68,39 +83,41 @@ pub(super) fn record_panic_locations() {
 pub(super) enum Outcome {
     Passed,
     Skipped(String),
-    Failed { location: String, message: String },
-}
-
-impl Outcome {
-    /// Whether it is a failure that a stall of the machine may have caused.
-    pub(super) fn may_be_void(&self) -> bool {
-        let Self::Failed { message, .. } = self else {
-            return false;
-        };
-        let message = message.to_lowercase();
-        !SIGNS_OF_DANGER.iter().any(|sign| message.contains(sign))
-    }
+    Failed {
+        location: String,
+        message: String,
+        /// Whether a stall of the machine may have caused it.
+        may_be_void: bool,
+    },
 }
 
 /// A test that hangs is left behind with its thread.
 pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
-    let (sender, outcome) = mpsc::channel();
+    let (sender, ended) = mpsc::channel();
     let (body, limit) = (row.body.clone(), row.lane.watchdog());
+    let (danger, strays) = (Arc::new(AtomicBool::new(false)), STRAY_DANGERS.load(Ordering::SeqCst));
+    let own_danger = Arc::clone(&danger);
     let run = move || {
+        OWN_DANGER.with(|own| drop(own.set(own_danger)));
         drop(sender.send(match catch_unwind(AssertUnwindSafe(&*body)) {
-            Err(payload) if !payload.is::<MissingServer>() => Outcome::Failed {
-                location: PANIC_LOCATION.take(),
-                message: message_of(&*payload),
-            },
-            _ => SKIP_REASON.take().map_or(Outcome::Passed, Outcome::Skipped),
+            Err(payload) if !payload.is::<MissingServer>() => Err((PANIC_LOCATION.take(), message_of(&*payload))),
+            _ => Ok(SKIP_REASON.take().map_or(Outcome::Passed, Outcome::Skipped)),
         }));
     };
     thread::Builder::new()
         .name(name.to_owned())
         .spawn(run)
         .expect("a thread");
-    outcome.recv_timeout(limit).unwrap_or_else(|_| Outcome::Failed {
-        location: "the watchdog".to_owned(),
-        message: format!("the test has not ended after {limit:?}"),
+    let hung = |_| {
+        Err((
+            "the watchdog".to_owned(),
+            format!("the test has not ended after {limit:?}"),
+        ))
+    };
+    let ended = ended.recv_timeout(limit).unwrap_or_else(hung);
+    ended.unwrap_or_else(|(location, message)| Outcome::Failed {
+        location,
+        message,
+        may_be_void: !danger.load(Ordering::SeqCst) && STRAY_DANGERS.load(Ordering::SeqCst) == strays,
     })
 }

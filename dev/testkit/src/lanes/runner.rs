@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use super::attempt::{Outcome, attempt, record_panic_locations};
+use super::attempt::{Outcome, attempt, record_panics};
 use super::gate::GATE;
 use super::selection::{Selection, below_root, table};
 use super::stalls::Stalls;
@@ -17,7 +17,7 @@ use super::{Lane, Row, WORKER_FLAG, Worker};
 /// Runs the tests of this program. It takes the arguments of Rust's own runner, and `--list` prints the table.
 ///
 /// A test on a real server that fails during a stall of the machine is void, and runs once more alone. That never
-/// applies if its message may show two holders or a falling token.
+/// applies if a panic in it, or in a thread or task, may show two holders or a falling token.
 ///
 /// # Panics
 ///
@@ -37,7 +37,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    record_panic_locations();
+    record_panics();
     let run = Arc::new(Run {
         stalls: Stalls::witness(),
         times: Mutex::default(),
@@ -80,7 +80,7 @@ impl Run {
         let (mut outcome, stall) = self.attempt(name, row, row.lane.width());
         if let Some(stall) = stall
             && row.lane != Lane::Model
-            && outcome.may_be_void()
+            && matches!(outcome, Outcome::Failed { may_be_void: true, .. })
         {
             println!("void: {name} failed during a stall of {stall:.1?}, and runs once more alone");
             (outcome, _) = self.attempt(name, row, 1);
@@ -88,7 +88,7 @@ impl Run {
         match outcome {
             Outcome::Passed => Ok(Completion::Completed),
             Outcome::Skipped(reason) => Ok(Completion::ignored_with(format!("skipped: {reason}"))),
-            Outcome::Failed { location, message } => Err(format!("failed at {location}:\n{message}").into()),
+            Outcome::Failed { location, message, .. } => Err(format!("failed at {location}:\n{message}").into()),
         }
     }
 

@@ -60,7 +60,7 @@ impl PostgresBuilder {
     ///
     /// If it does not start, with its log or with advice on installing it.
     pub async fn start(self) -> PostgresServer {
-        crate::lanes::before_a_server_starts(|| crate::Need::Postgres.is_available());
+        crate::lanes::before_a_server_starts(super::is_server_available);
         PostgresServer::launch(self, None, programs::copy_template).await
     }
 

@@ -26,17 +26,18 @@ use postmaster::Postmaster;
 
 use crate::ensemble::Framing;
 use crate::server::wall_clock;
+use crate::skip::is_available;
 use crate::{LossyRelay, Relay, free_address, signal, wait_until};
 
 /// Time limit for starting, recovering and catching up.
 const READY_LIMIT: Duration = Duration::from_secs(90);
 
-pub(crate) fn has_server() -> bool {
-    programs::PROGRAMS.is_some()
+pub(crate) fn is_server_available() -> bool {
+    is_available("PostgreSQL", programs::PROGRAMS.is_some())
 }
 
-pub(crate) fn has_pooler() -> bool {
-    pooler::pooler_program().is_some()
+pub(crate) fn is_pooler_available() -> bool {
+    is_server_available() && is_available("PgBouncer", pooler::pooler_program().is_some())
 }
 
 /// Whether a primary waits for its standby.

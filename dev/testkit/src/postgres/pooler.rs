@@ -35,7 +35,7 @@ impl PgBouncer {
     ///
     /// If it does not start, with its log or with advice on installing it.
     pub async fn start(server: &PostgresServer, pool_size: usize) -> Self {
-        crate::lanes::before_a_server_starts(|| crate::Need::PgBouncer.is_available());
+        crate::lanes::before_a_server_starts(super::is_pooler_available);
         let program = pooler_program().expect("PgBouncer; run .ci/stores to install it");
         let (address, folder) = (free_address(), server_folder());
         // A backend that keeps the plans of hundreds of tests' schemas gets slow, so they are replaced often.

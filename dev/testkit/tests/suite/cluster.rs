@@ -3,7 +3,7 @@
 use lockkeeper_testkit::RedisCluster;
 use redis::cmd;
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_cluster_serves_each_slot_by_its_master_and_fails_over() {
     let cluster = RedisCluster::start(3, true).await;
     let slot = cluster.slot("a").await;
@@ -14,7 +14,7 @@ async fn a_cluster_serves_each_slot_by_its_master_and_fails_over() {
     assert_eq!(value, 1);
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_slot_moves_with_its_keys() {
     let cluster = RedisCluster::start(3, false).await;
     let slot = cluster.slot("a").await;

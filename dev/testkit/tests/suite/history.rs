@@ -41,7 +41,7 @@ fn of(entries: impl IntoIterator<Item = Entry>) -> History {
     History::from_entries(entries)
 }
 
-#[test(wire)]
+#[test]
 fn a_recorded_history_is_read_back_as_it_was() {
     let folder = tempfile::tempdir().unwrap();
     let files = [folder.path().join("a"), folder.path().join("b")];
@@ -82,7 +82,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     History::read(&files).unwrap().assert_sound();
 }
 
-#[test(wire)]
+#[test]
 fn impossible_events_are_refused_and_a_truncated_line_is_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a");
@@ -129,7 +129,7 @@ fn worker_that_records() {
     }
 }
 
-#[test(wire)]
+#[test]
 async fn a_history_survives_the_kill_of_its_process() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("victim");
@@ -150,7 +150,7 @@ async fn a_history_survives_the_kill_of_its_process() {
     history.assert_sound();
 }
 
-#[test(wire)]
+#[test]
 fn a_hold_counts_until_the_earliest_of_its_ends() {
     let with = |change: fn(&mut Grant)| {
         let mut entry = hold("a", 100, 200, 1);
@@ -169,7 +169,7 @@ fn a_hold_counts_until_the_earliest_of_its_ends() {
     assert_eq!(with(|grant| grant.deadline = Some(100)), None);
 }
 
-#[test(wire)]
+#[test]
 fn turns_without_overlap_and_with_rising_tokens_are_sound() {
     let history = of([
         hold("a", 100, 200, 1),
@@ -182,7 +182,7 @@ fn turns_without_overlap_and_with_rising_tokens_are_sound() {
     history.assert_sound();
 }
 
-#[test(wire)]
+#[test]
 fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     let overlap = of([hold("a", 100, 200, 1), hold("b", 199, 300, 2)]).faults();
     assert!(matches!(overlap.as_slice(), [Fault::Overlap(pair)] if pair.0.process == "a" && pair.1.process == "b"));
@@ -204,7 +204,7 @@ fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     assert_eq!(of([hold("a", 100, 200, 1), elsewhere]).faults(), []);
 }
 
-#[test(wire)]
+#[test]
 fn more_holds_than_permits_are_found() {
     let three = of([
         shared(hold("a", 100, 200, 1)),
@@ -218,7 +218,7 @@ fn more_holds_than_permits_are_found() {
     assert_eq!(three.more_than(1, "unheard of"), []);
 }
 
-#[test(wire)]
+#[test]
 fn repeated_and_falling_tokens_are_found() {
     let repeated = of([hold("a", 100, 200, 7), hold("b", 300, 300, 7)]).faults();
     assert!(matches!(repeated.as_slice(), [Fault::TokenRepeated(_)]), "{repeated:?}");
@@ -231,7 +231,7 @@ fn repeated_and_falling_tokens_are_found() {
     assert!(matches!(far.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "b" && pair.1.process == "c"));
 }
 
-#[test(wire)]
+#[test]
 fn tokens_of_readers_need_not_rise_while_their_calls_overlap() {
     let mut late = shared(hold("b", 300, 400, 1));
     late.called = 150;
@@ -240,7 +240,7 @@ fn tokens_of_readers_need_not_rise_while_their_calls_overlap() {
     assert_eq!(of([shared(hold("a", 100, 200, 2)), late]).falling_tokens().len(), 1);
 }
 
-#[test(wire)]
+#[test]
 fn a_fault_has_a_readable_description() {
     let message = lanes::panic_of(|| of([hold("a", 100, 200, 1), hold("b", 150, 300, 2)]).assert_sound());
     assert!(
@@ -249,7 +249,7 @@ fn a_fault_has_a_readable_description() {
     );
 }
 
-#[test(wire)]
+#[test]
 fn an_empty_history_proves_nothing() {
     let message = lanes::panic_of(|| History::default().assert_sound());
     assert!(message.contains("proves nothing"), "{message}");

@@ -172,7 +172,7 @@ proptest! {
     }
 }
 
-#[test]
+#[test(long)]
 fn a_million_holds_are_judged_in_seconds() {
     let count = 1_000_000;
     let holds = (0..count).map(|number| Entry {

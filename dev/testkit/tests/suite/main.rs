@@ -12,6 +12,7 @@ mod proxy_basics;
 mod proxy_faults;
 mod register;
 mod replicated;
+mod runner;
 mod server;
 mod wait;
 

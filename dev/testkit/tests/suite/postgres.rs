@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Replication, needs, real_time};
 
-#[test(wire)]
+#[test(stores)]
 async fn a_crash_loses_only_what_was_not_flushed() {
     let server = PostgresServer::start().await;
     server.freeze_log_writer().await;
@@ -17,11 +17,12 @@ async fn a_crash_loses_only_what_was_not_flushed() {
     assert_eq!(server.sql("SELECT n, NULL FROM t").await, ["1|"]);
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_frozen_server_is_silent_and_still_ends_when_dropped() {
     let server = PostgresServer::start().await;
     let (client, address, folder) = (server.client().await, server.address(), server.folder().to_owned());
     server.freeze();
+    // untimed: no reply comes, however long this waits
     let reply = real_time::timeout(Duration::from_millis(200), client.sql("SELECT 1")).await;
     assert!(reply.is_err());
     server.thaw();
@@ -32,7 +33,7 @@ async fn a_frozen_server_is_silent_and_still_ends_when_dropped() {
     assert!(TcpStream::connect(address).is_err() && !folder.exists());
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them() {
     let primary = PostgresServer::start().await;
     let standby = primary.start_standby(Replication::Synchronous).await;
@@ -48,7 +49,7 @@ async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them()
     assert_eq!(standby.sql("INSERT INTO t VALUES (3); TABLE t").await, ["1", "3"]);
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn the_clock_can_be_set() {
     needs!(Need::CCompiler);
     let server = PostgresServer::builder().own_clock().start().await;
@@ -56,7 +57,7 @@ async fn the_clock_can_be_set() {
     assert_eq!(server.sql("SELECT now() < pg_postmaster_start_time()").await, ["t"]);
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn the_pooler_leads_to_its_server() {
     let stream = tokio::net::TcpStream::connect(PgBouncer::shared().await.address());
     let (stream, mut config) = (stream.await.unwrap(), tokio_postgres::Config::new());

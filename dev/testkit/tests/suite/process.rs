@@ -9,7 +9,7 @@ use lockkeeper_testkit::Process;
 const SOON: Duration = Duration::from_secs(10);
 const MOMENT: Duration = Duration::from_millis(50);
 
-#[test(wire)]
+#[test]
 async fn lines_go_in_and_come_out_and_the_end_is_seen() {
     let mut echo = Process::start("cat", [""; 0]).unwrap();
     echo.write_line("one").unwrap();
@@ -36,7 +36,7 @@ async fn a_frozen_process_does_nothing_and_continues_when_thawed() {
     assert_eq!(echo.next_line(SOON).await.unwrap(), "hello");
 }
 
-#[test(wire)]
+#[test]
 async fn a_process_is_killed_also_while_frozen() {
     let mut echo = Process::start("cat", [""; 0]).unwrap();
     echo.freeze();
@@ -45,7 +45,7 @@ async fn a_process_is_killed_also_while_frozen() {
     assert_eq!(echo.wait(SOON).await.unwrap().signal(), Some(9));
 }
 
-#[test(wire)]
+#[test]
 async fn a_process_ends_when_asked_and_when_dropped() {
     let mut echo = Process::start("cat", [""; 0]).unwrap();
     echo.terminate();
@@ -56,7 +56,7 @@ async fn a_process_ends_when_asked_and_when_dropped() {
     assert!(!std::path::Path::new(&stat).exists());
 }
 
-#[test(wire)]
+#[test]
 fn a_missing_program_is_an_error() {
     assert_eq!(
         Process::start("/nonexistent/worker", [""; 0]).unwrap_err().kind(),

@@ -62,7 +62,7 @@ fn expect_text(stream: &mut TcpStream, expected: &str) {
     assert_eq!(String::from_utf8_lossy(&answer), expected);
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -174,6 +174,7 @@ async fn a_black_hole_swallows_without_a_reset_and_new_connections_work_after_it
     hole.remove();
     let ping = cmd("PING");
     let after = ping.query_async::<String>(&mut connection);
+    // untimed: no reply comes, however long this waits
     assert!(timeout(MOMENT, after).await.is_err());
     assert!(!lost.is_finished());
     assert_eq!(bed.value("a").await, None);
@@ -285,7 +286,7 @@ async fn drips_reach_the_other_side_whole_but_slowly() {
             .write_all(b"*2\r\n$4\r\nECHO\r\n$20\r\nabcdefghijklmnopqrst\r\n")
             .unwrap();
         expect_text(&mut client, "$20\r\nabcdefghijklmnopqrst\r\n");
-        assert!(start.elapsed() >= pause * 7, "{:?}", start.elapsed());
+        assert!(start.elapsed() >= pause * 7);
         rule.fired().await;
         rule.remove();
     }
@@ -303,11 +304,9 @@ async fn conditions_on_the_request_and_the_connection_choose() {
         .on(Matcher::commands(["incr", "decr"]).when(|request| request.argument(0) == "z"))
         .swallow_reply_then_reset();
     assert_eq!(increment(&mut first, "a").await.unwrap(), 1);
-    assert!(
-        timeout(MOMENT, cmd("PING").query_async::<String>(&mut second))
-            .await
-            .is_err()
-    );
+    // untimed: no reply comes, however long this waits
+    let reply = timeout(MOMENT, cmd("PING").query_async::<String>(&mut second)).await;
+    assert!(reply.is_err());
     increment(&mut first, "z").await.unwrap_err();
     assert_eq!((on_second.times_fired(), on_z.times_fired()), (1, 1));
     let scripted = bed.proxy.on(Matcher::scripts()).swallow_reply_then_reset();
@@ -321,7 +320,7 @@ async fn conditions_on_the_request_and_the_connection_choose() {
     assert_eq!((scripted.times_fired(), bed.value("a").await), (1, Some(2)));
 }
 
-#[test(paused)]
+#[test(wire, paused)]
 async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
     let bed = Bed::new();
     let mut connection = bed.connect().await;
@@ -329,6 +328,7 @@ async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
     let (real, virtually) = (Instant::now(), tokio::time::Instant::now());
     assert_eq!(increment(&mut connection, "a").await.unwrap(), 1);
     assert!(real.elapsed() >= Duration::from_millis(20));
+    // untimed: this clock is virtual
     assert_eq!(virtually.elapsed(), Duration::ZERO);
 }
 

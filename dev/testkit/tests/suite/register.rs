@@ -9,7 +9,7 @@ use lockkeeper_testkit::register::{Register, RegisterClient, RegisterServer, Sta
 
 const SOON: Duration = Duration::from_secs(10);
 
-#[test(wire)]
+#[test]
 fn a_blind_write_over_an_unread_change_is_a_lost_update() {
     let register = Register::new();
     let (mine, theirs) = (register.read(), register.read());
@@ -20,7 +20,7 @@ fn a_blind_write_over_an_unread_change_is_a_lost_update() {
     assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (2, 1, 0));
 }
 
-#[test(wire)]
+#[test]
 fn a_guarded_write_needs_the_highest_token_so_far() {
     let register = Register::new();
     register.write_guarded(5, 50).unwrap();
@@ -32,7 +32,7 @@ fn a_guarded_write_needs_the_highest_token_so_far() {
     assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (3, 0, 1));
 }
 
-#[test(wire)]
+#[test]
 fn clients_are_judged_each_by_its_own_reading() {
     let server = RegisterServer::start();
     let mut first = RegisterClient::connect(server.address()).unwrap();
@@ -50,7 +50,7 @@ fn clients_are_judged_each_by_its_own_reading() {
     assert!(first.read().is_err());
 }
 
-#[test(wire)]
+#[test]
 fn unlocked_increments_lose_exactly_the_updates_that_are_counted() {
     let server = RegisterServer::start();
     let together = Barrier::new(4);
@@ -87,7 +87,7 @@ fn worker_that_writes() {
     println!("\nkept {}", client.write(value + 1).unwrap());
 }
 
-#[test(wire)]
+#[test]
 async fn several_processes_share_one_register() {
     let server = RegisterServer::start();
     let mut workers: Vec<Process> = (0..2)

@@ -15,7 +15,7 @@ async fn has(group: &ReplicatedGroup, node: usize, key: &str) -> bool {
     group.ask(node, cmd("EXISTS").arg(key)).await == Some(true)
 }
 
-#[test(wire)]
+#[test(long)]
 async fn a_killed_master_is_replaced_and_comes_back_as_a_replica() {
     let group = ReplicatedGroup::start().await;
     assert_eq!(
@@ -43,7 +43,7 @@ async fn a_killed_master_is_replaced_and_comes_back_as_a_replica() {
     wait_until("what the new master has", SOON, async || has(&group, 0, "a").await).await;
 }
 
-#[test(wire)]
+#[test(long)]
 async fn a_failover_can_be_forced() {
     let group = ReplicatedGroup::builder()
         .replicas(1)
@@ -56,7 +56,7 @@ async fn a_failover_can_be_forced() {
     wait_until("one master", SOON, async || group.masters_by_role().await == [1]).await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_cut_link_lets_nothing_through_until_it_is_mended() {
     let group = ReplicatedGroup::builder().sentinels(0).proxied_links().start().await;
     set(&group, 0, "before").await;

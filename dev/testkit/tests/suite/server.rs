@@ -126,6 +126,7 @@ async fn a_frozen_server_answers_nothing_until_it_is_thawed() {
     let ping = cmd("PING");
     let answer = ping.query_async::<String>(&mut connection);
     let mut answer = std::pin::pin!(answer);
+    // untimed: no reply comes, however long this waits
     assert!(timeout(Duration::from_millis(50), answer.as_mut()).await.is_err());
     server.thaw();
     assert_eq!(timeout(SOON, answer).await.unwrap().unwrap(), "PONG");
@@ -197,7 +198,7 @@ fn a_start_that_fails_says_why() {
     assert!(refused.to_string().contains("no-such-option"), "{refused}");
 }
 
-#[test(wire)]
+#[test]
 fn versions_of_both_programs_are_read() {
     let redis = ServerVersion::parse("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc bits=64").unwrap();
     assert_eq!(
@@ -246,11 +247,12 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
     .await;
 }
 
-#[test(paused)]
+#[test(wire, paused)]
 async fn inspection_works_while_the_clock_is_paused() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
     assert_eq!(server.keys().await, ["a"]);
+    // untimed: only shows that the sleep ends
     real_time::sleep(Duration::from_millis(1)).await;
 }
 

@@ -1,20 +1,14 @@
 //! Waiting by real time.
 
-use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
+use lockkeeper_testkit::lanes::{Runtime, panic_of};
 use lockkeeper_testkit::real_time::{self, timeout};
-use lockkeeper_testkit::{boot_time_ns, wait_until};
+use lockkeeper_testkit::{block_until, boot_time_ns, wait_until};
 
 /// The panic message of a wait, run on a runtime whose clock is paused.
 fn failure(wait: impl Future<Output = ()>) -> String {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .unwrap();
-    let caught = std::panic::catch_unwind(AssertUnwindSafe(|| runtime.block_on(wait)));
-    *caught.unwrap_err().downcast::<String>().unwrap()
+    panic_of(|| Runtime::Paused.build().block_on(wait))
 }
 
 #[test(paused)]
@@ -34,7 +28,7 @@ async fn a_wait_uses_real_time_while_the_clock_is_paused() {
     assert_eq!(virtual_start.elapsed(), Duration::ZERO);
 }
 
-#[test(wire)]
+#[test]
 fn a_timed_out_wait_reports_the_last_state() {
     let text = failure(async {
         wait_until("five apples", Duration::from_millis(20), async || {
@@ -48,7 +42,19 @@ fn a_timed_out_wait_reports_the_last_state() {
     );
 }
 
-#[test(wire)]
+#[test]
+fn a_blocking_wait_returns_the_state_or_reports_the_last_one() {
+    let mut checks = 0;
+    let third = || {
+        checks += 1;
+        if checks == 3 { Ok(checks) } else { Err(checks) }
+    };
+    assert_eq!(block_until("the third check", Duration::from_secs(30), third), 3);
+    let text = panic_of(|| block_until("five apples", Duration::from_millis(20), || Err::<(), _>("3 apples")));
+    assert_eq!(text, "waited 20ms for five apples: last seen Err(\"3 apples\")");
+}
+
+#[test]
 fn a_check_that_hangs_counts_against_the_limit() {
     let text = failure(async {
         wait_until("an answer", Duration::from_millis(20), async || {
@@ -77,7 +83,7 @@ async fn real_limits_hold_and_sleeps_end_in_order() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn the_boot_clock_runs_with_real_time() {
     let (clock, stamp) = (Instant::now(), boot_time_ns());
     std::thread::sleep(Duration::from_millis(5));

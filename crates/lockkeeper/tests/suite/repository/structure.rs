@@ -231,6 +231,11 @@ fn the_ticket_sale_has_no_import_cycle() {
 }
 
 #[test]
+fn the_test_kit_has_no_import_cycle() {
+    assert_no_import_cycle("dev/testkit");
+}
+
+#[test]
 fn the_benchmark_has_no_import_cycle() {
     assert_no_import_cycle("dev/bench");
 }

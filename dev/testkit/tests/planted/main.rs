@@ -1,0 +1,77 @@
+//! Tests that pass, skip and fail on purpose. The tests of the runner start this program and read its output.
+
+#[macro_use]
+extern crate lockkeeper_testkit;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+
+use lockkeeper_testkit::lanes::{self, main};
+use lockkeeper_testkit::{RedisServer, block_until, skip};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+static HAS_READ_AN_ORDER: AtomicBool = AtomicBool::new(false);
+static COMPANION_RUNS: AtomicBool = AtomicBool::new(false);
+
+#[test(model = [1, 2], wire = [3, 4], stores = [5], timed = [6], long = 7..=13)]
+fn numbered(number: i32) {
+    // The runner may have begun a line.
+    println!("\nran {number}");
+}
+
+#[test(model = [0_u64, 1, 200])]
+fn lasting(milliseconds: u64) {
+    thread::sleep(Duration::from_millis(milliseconds));
+}
+
+#[test]
+fn skips_itself() {
+    lanes::skip("it is Sunday");
+}
+
+#[test]
+fn skips_and_fails() {
+    lanes::skip("it is Sunday");
+    panic!("it fails anyway");
+}
+
+#[test]
+fn lacks_a_tool() {
+    assert!(!skip::is_available("a unicorn", false));
+}
+
+#[test]
+fn starts_a_server() {
+    drop(RedisServer::start());
+}
+
+/// Each attempt reads an order: `pass`, or a place and the message with which to panic there.
+#[test(model = ["model"], wire = ["wire"])]
+async fn obeys(_lane: &str) {
+    let is_alone = !COMPANION_RUNS.load(Ordering::SeqCst);
+    println!("\nattempt {}", if is_alone { "alone" } else { "accompanied" });
+    let order = io::stdin().lines().next().expect("an order").expect("text");
+    HAS_READ_AN_ORDER.store(true, Ordering::SeqCst);
+    let Some((place, message)) = order.split_once(": ") else {
+        return;
+    };
+    let message = message.to_owned();
+    match place {
+        "thread" => thread::scope(|scope| drop(scope.spawn(|| panic!("{message}")))),
+        "task" => assert!(tokio::spawn(async move { panic!("{message}") }).await.is_ok()),
+        _ => panic!("{message}"),
+    }
+}
+
+/// Outlasts the first attempt of [`obeys`].
+#[test(wire)]
+fn companion() {
+    COMPANION_RUNS.store(true, Ordering::SeqCst);
+    println!("\ncompanion started");
+    block_until("the first order", LIMIT, || HAS_READ_AN_ORDER.load(Ordering::SeqCst));
+    // untimed: a later end only delays the second attempt
+    thread::sleep(Duration::from_millis(200));
+    COMPANION_RUNS.store(false, Ordering::SeqCst);
+}

@@ -1,0 +1,227 @@
+//! The runner from outside, on the tests of `tests/planted`.
+
+use std::io::ErrorKind;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use lockkeeper_testkit::{Process, real_time};
+
+const LIMIT: Duration = Duration::from_secs(30);
+/// Longer than the shortest gap that counts as a stall.
+const STALL: Duration = Duration::from_millis(300);
+
+/// `line` has variables and arguments, as in a shell.
+fn planted(line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_planted-tests"));
+    command.env_clear().stderr(Stdio::null());
+    for word in line.split(' ') {
+        match word.split_once('=') {
+            Some((name, value)) if !name.starts_with('-') => command.env(name, value),
+            _ => command.arg(word),
+        };
+    }
+    command
+}
+
+/// Checks the exit code, and returns the standard output.
+#[track_caller]
+fn expect(code: i32, line: &str) -> String {
+    let output = planted(line).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The numbered rows that ran, in ascending order.
+fn rows(line: &str) -> Vec<u8> {
+    let printed = expect(0, line);
+    let numbers = printed.lines().filter_map(|line| line.strip_prefix("ran "));
+    let mut numbers: Vec<_> = numbers.map(|number| number.parse().unwrap()).collect();
+    numbers.sort_unstable();
+    numbers
+}
+
+#[test]
+fn each_row_runs_once_and_only_in_its_lane() {
+    assert_eq!(rows("numbered"), [1, 2]);
+    for (lanes, expected) in [
+        ("model", 1..=2),
+        ("wire", 3..=4),
+        ("stores", 5..=5),
+        ("timed", 6..=6),
+        ("long", 7..=13),
+        ("stores,wire,wire", 3..=5),
+        ("all", 1..=13),
+    ] {
+        let ran = rows(&format!("LOCKKEEPER_LANES={lanes} numbered"));
+        assert_eq!(ran, Vec::from_iter(expected), "{lanes}");
+    }
+    let printed = expect(0, "LOCKKEEPER_LANES=model,timed numbered");
+    assert!(
+        printed.contains("left to other runs: 2 in wire, 1 in stores, 7 in long"),
+        "{printed}"
+    );
+}
+
+#[test]
+fn the_slices_share_the_long_lane_evenly_and_leave_the_others_whole() {
+    let mut long = Vec::new();
+    for slice in 1..=3 {
+        let ran = rows(&format!("LOCKKEEPER_LANES=all LOCKKEEPER_SLICE={slice}/3 numbered"));
+        assert!(
+            ran[..6] == [1, 2, 3, 4, 5, 6] && matches!(ran[6..].len(), 2 | 3),
+            "{ran:?}"
+        );
+        long.extend_from_slice(&ran[6..]);
+    }
+    long.sort_unstable();
+    assert_eq!(long, Vec::from_iter(7..=13));
+}
+
+#[test]
+fn filters_choose_among_the_rows_of_the_lanes() {
+    for (filters, expected) in [
+        ("numbered::1 numbered::3", &[1, 3, 10, 11, 12, 13][..]),
+        ("--exact numbered::1 numbered::3", &[1, 3]),
+        ("--skip ::11 numbered::1 --skip=::12 --test-threads 1", &[1, 10, 13]),
+        ("--list numbered", &[]),
+    ] {
+        assert_eq!(rows(&format!("LOCKKEEPER_LANES=all {filters}")), expected, "{filters}");
+    }
+}
+
+#[test]
+fn an_unknown_lane_or_slice_is_refused() {
+    for variable in ["LANES=modle", "LANES=", "SLICE=0/3", "SLICE=4/3", "SLICE=2"] {
+        assert_eq!(expect(2, &format!("LOCKKEEPER_{variable} numbered")), "");
+    }
+}
+
+#[test]
+fn a_skip_is_printed_with_its_reason_and_hides_no_failure() {
+    let printed = expect(0, "skips_itself lacks_a_tool");
+    for part in [
+        "ignored (skipped: it is Sunday)",
+        "ignored (skipped: a unicorn is missing)",
+        "0 passed; 0 failed; 2 ignored",
+    ] {
+        assert!(printed.contains(part), "{printed}");
+    }
+    assert!(expect(101, "skips_and_fails").contains("it fails anyway"));
+    assert!(expect(101, "CI=true lacks_a_tool").contains("allows no skipping"));
+}
+
+#[test]
+fn a_test_of_the_model_lane_cannot_start_a_server() {
+    assert!(expect(101, "starts_a_server").contains("the lane `model` started a server"));
+}
+
+#[test]
+fn the_slowest_tests_are_printed_in_order() {
+    let slowest = |line| -> Vec<(f64, String)> {
+        let printed = expect(0, line);
+        let lines = printed.split_once("slowest tests:\n").unwrap().1.lines();
+        let parts = lines.map(|line| line.split_once(" s  model   ").unwrap());
+        (parts.map(|(time, name)| (time.trim().parse().unwrap(), name.to_owned()))).collect()
+    };
+    let all = slowest("lasting");
+    assert!(
+        all.len() == 3 && all.is_sorted_by(|one, next| one.0 >= next.0),
+        "{all:?}"
+    );
+    assert!(
+        all.iter().any(|(time, name)| name == "lasting::200" && *time >= 0.2),
+        "{all:?}"
+    );
+    let first = slowest("LOCKKEEPER_SLOWEST=1 lasting");
+    assert!(first.len() == 1 && first[0].0 >= 0.2, "{first:?}");
+}
+
+/// What became of a test that obeyed its orders.
+#[derive(Debug, PartialEq)]
+struct Fate {
+    attempts: usize,
+    voids: usize,
+    has_passed: bool,
+}
+
+const RED_AT_ONCE: Fate = Fate {
+    attempts: 1,
+    voids: 0,
+    has_passed: false,
+};
+
+/// Runs `obeys` with one order for each attempt. If `stalls`, the program is stopped during each attempt.
+///
+/// In the lane `wire` a companion runs beside the first attempt, and must have ended before the second.
+async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
+    let mut program = Process::from_command(planted(&format!("LOCKKEEPER_LANES={lane} obeys companion"))).unwrap();
+    let (mut attempts, mut answered, mut voids, mut lacks_companion) = (0, 0, 0, lane == "wire");
+    loop {
+        let line = match program.next_line(LIMIT).await {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
+            line => line.unwrap(),
+        };
+        lacks_companion &= line != "companion started";
+        voids += usize::from(line.contains(&format!("void: obeys::{lane} failed during a stall of ")));
+        if let Some(company) = line.strip_prefix("attempt ") {
+            attempts += 1;
+            assert!(
+                attempts == 1 || attempts == 2 && company == "alone",
+                "attempt {attempts} ran {company}"
+            );
+        }
+        if answered < attempts && !lacks_companion {
+            if stalls {
+                program.freeze();
+                real_time::sleep(STALL).await;
+                program.thaw();
+            }
+            program.write_line(orders[answered]).unwrap();
+            answered += 1;
+        }
+    }
+    Fate {
+        attempts,
+        voids,
+        has_passed: program.wait(LIMIT).await.unwrap().success(),
+    }
+}
+
+#[test(model = ["test", "thread"])]
+async fn a_failure_during_a_stall_is_void_and_runs_once_more_alone(place: &str) {
+    let fate = fate("wire", true, [&format!("{place}: no reply"), "pass"]).await;
+    assert_eq!((fate.attempts, fate.voids, fate.has_passed), (2, 1, true));
+}
+
+#[test]
+async fn a_second_failure_is_red_even_during_a_stall() {
+    let fate = fate("wire", true, ["test: no reply"; 2]).await;
+    assert_eq!((fate.attempts, fate.voids, fate.has_passed), (2, 1, false));
+}
+
+#[test]
+async fn a_pass_during_a_stall_counts() {
+    let fate = fate("wire", true, ["pass"; 2]).await;
+    assert_eq!((fate.attempts, fate.voids, fate.has_passed), (1, 0, true));
+}
+
+#[test]
+async fn a_failure_without_a_stall_is_red() {
+    // The machine may really stall in some of these runs.
+    for _ in 0..10 {
+        if fate("wire", false, ["test: no reply", "pass"]).await == RED_AT_ONCE {
+            return;
+        }
+    }
+    panic!("each failure was void");
+}
+
+#[test]
+async fn a_failure_in_the_model_lane_is_never_void() {
+    assert_eq!(fate("model", true, ["test: no reply", "pass"]).await, RED_AT_ONCE);
+}
+
+#[test(model = ["test: Two holders", "test: the token fell", "thread: two holders", "task: two holders"])]
+async fn a_sign_of_danger_is_never_void(order: &str) {
+    assert_eq!(fate("wire", true, [order, "pass"]).await, RED_AT_ONCE);
+}
