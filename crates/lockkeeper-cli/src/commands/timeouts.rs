@@ -65,20 +65,32 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
     let started = Instant::now();
+    let connected = with_retries(request, || connect_for(server, request.wait, request.lease)).await;
+    request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
+    connected.map_err(|error| error.unwrap_or_else(|| no_reply_to_connecting(server)))
+}
+
+/// Repeats `connect` until the request's deadline. Fails with the last error, or with `None` if no attempt has ended.
+async fn with_retries<T, F>(request: &LockRequest, mut connect: impl FnMut() -> F) -> Result<T, Option<Error>>
+where
+    F: Future<Output = Result<T, Error>>,
+{
     let deadline = match request.lock_type {
         LockType::Leadership { .. } => None,
-        _ => request.deadline().or(started.checked_add(DEFAULT_CONNECT_TIMEOUT)),
+        _ => request
+            .deadline()
+            .or(Instant::now().checked_add(DEFAULT_CONNECT_TIMEOUT)),
     };
     let mut retries = Retries::default();
     let mut last = None;
-    let keeper = loop {
-        let error = match with_deadline(deadline, connect_for(server, request.wait, request.lease)).await {
-            Some(Ok(keeper)) => break keeper,
+    loop {
+        let error = match with_deadline(deadline, connect()).await {
+            Some(Ok(connected)) => return Ok(connected),
             Some(Err(error)) => error,
-            None => return Err(last.unwrap_or_else(|| no_reply_to_connecting(server))),
+            None => return Err(last),
         };
         if request.wait == Some(Duration::ZERO) || !error.is_retryable() {
-            return Err(error);
+            return Err(Some(error));
         }
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         // Cron would mail the message, even if the job then runs.
@@ -88,7 +100,84 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
             retries.wait_after(&error, left).await;
         }
         last = Some(error);
-    };
-    request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
-    Ok(keeper)
+        // A timeout polls its future first, so it would let an attempt start at the deadline.
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(last);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use lockkeeper::{Layout, Lease};
+
+    use super::*;
+    use crate::arguments::Verbosity;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn job(period_ms: u64, wait: Option<Duration>) -> LockRequest {
+        LockRequest {
+            names: vec!["job".to_owned()],
+            lock_type: LockType::JobLock {
+                layout: Layout::Redisson,
+                at_least: Duration::from_millis(period_ms),
+            },
+            lease: Lease::renewed(30 * SECOND),
+            wait,
+            max_hold: None,
+            verbosity: Verbosity {
+                verbose: false,
+                quiet: false,
+            },
+        }
+    }
+
+    /// Connects to a server that refuses until `outage` has passed.
+    ///
+    /// Returns whether that succeeded, the number of attempts, and the elapsed milliseconds.
+    async fn connect_after(outage: Duration, request: &LockRequest) -> (bool, u32, u128) {
+        let (started, mut attempts) = (Instant::now(), 0);
+        let connected = with_retries(request, || {
+            assert_eq!(started.elapsed(), attempts * SECOND, "one attempt each second");
+            attempts += 1;
+            let is_up = started.elapsed() >= outage;
+            ready(is_up.then_some(()).ok_or_else(|| no_reply("connecting", Effect::None)))
+        });
+        let connected = connected.await;
+        assert!(!matches!(connected, Err(None)), "the last error is kept");
+        (connected.is_ok(), attempts, started.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_retries_for_ten_seconds() {
+        let request = job(300_000, None);
+        assert_eq!(connect_after(9 * SECOND, &request).await, (true, 10, 9_000));
+        assert_eq!(connect_after(10 * SECOND, &request).await, (false, 10, 10_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_does_not_retry_beyond_its_period() {
+        assert_eq!(connect_after(3 * SECOND, &job(3_500, None)).await, (true, 4, 3_000));
+        assert_eq!(connect_after(4 * SECOND, &job(3_500, None)).await, (false, 4, 3_500));
+        assert_eq!(connect_after(4 * SECOND, &job(4_000, None)).await, (false, 4, 4_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_with_a_short_period_waits_for_one_reply() {
+        let started = Instant::now();
+        let connected = with_retries(&job(100, None), pending::<Result<(), Error>>).await;
+        assert!(matches!(connected, Err(None)));
+        assert_eq!(started.elapsed(), 2 * SECOND);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_given_wait_replaces_the_limits_of_a_job() {
+        let (never, patient) = (job(3_500, Some(Duration::ZERO)), job(3_500, Some(20 * SECOND)));
+        assert_eq!(connect_after(SECOND, &never).await, (false, 1, 0));
+        assert_eq!(connect_after(19 * SECOND, &patient).await, (true, 20, 19_000));
+        assert_eq!(connect_after(20 * SECOND, &patient).await, (false, 20, 20_000));
+    }
 }
