@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+use lockkeeper_testkit::lanes::main;
 use lockkeeper_testkit::process::Process;
 use lockkeeper_testkit::{RedisServer, wait_until};
 use nix::sys::signal::{Signal, kill};
@@ -71,7 +72,7 @@ fn assert_exact(report: &Value, stock: u64) {
             count(report, "lost_updates")
         ),
         (stock, 0, 0),
-        "{report}"
+        "two holders may have sold one ticket: {report}"
     );
 }
 
@@ -85,7 +86,7 @@ fn assert_all_strategies(reports: &[Value]) {
     }
 }
 
-#[test(wire)]
+#[test]
 fn without_a_server_only_the_unguarded_sale_oversells() {
     let output = sell(&["--json"]);
     let reports = reports(&output);
@@ -102,7 +103,7 @@ fn without_a_server_only_the_unguarded_sale_oversells() {
     }
 }
 
-#[test(wire)]
+#[test(stores)]
 fn the_unguarded_sale_oversells_every_time() {
     for _ in 0..20 {
         let reports = reports(&sell(&["--json", "--strategy", "none"]));
@@ -111,7 +112,7 @@ fn the_unguarded_sale_oversells_every_time() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn people_get_a_table_without_control_characters() {
     let output = sell(&["--strategy", "mutex", "--strategy", "none"]);
     assert_eq!(output.status.code(), Some(0));
@@ -134,7 +135,7 @@ fn people_get_a_table_without_control_characters() {
     );
 }
 
-#[test(wire)]
+#[test]
 fn extra_work_is_part_of_every_strategys_wait() {
     let output = program(&["--json", "--requests", "1", "--work", "30ms"]).output();
     let reports = reports(&output.expect("the program"));
@@ -144,7 +145,7 @@ fn extra_work_is_part_of_every_strategys_wait() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn bad_usage_is_64_and_help_is_0() {
     for (line, code) in [
         ("--processes 2", 64),
@@ -157,7 +158,7 @@ fn bad_usage_is_64_and_help_is_0() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn a_url_of_another_store_is_refused_without_showing_its_password() {
     for url in ["etcd://u:canary@127.0.0.1:1", "zookeepers://u:canary@127.0.0.1:1"] {
         let output = sell(&["--redis", url]);
@@ -167,7 +168,7 @@ fn a_url_of_another_store_is_refused_without_showing_its_password() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn a_server_that_is_not_there_is_69_and_nothing_is_printed() {
     // Port 1 is reserved, so no server listens there.
     let output = sell(&["--json", "--redis", "redis://127.0.0.1:1"]);
@@ -249,7 +250,7 @@ async fn until_left_below(server: &RedisServer, bound: u64) -> u64 {
     .await
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_with_its_data() {
     let tickets = std::env::var(TICKETS_VARIABLE).map_or(600, |text| text.parse().expect(TICKETS_VARIABLE));
     let server = RedisServer::builder()
@@ -274,7 +275,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
     assert_eq!(server.keys().await, Vec::<String>::new());
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_spin_and_optimistic_strategies_survive_a_restart() {
     for strategy in ["spin", "optimistic"] {
         let server = RedisServer::builder()
@@ -291,7 +292,7 @@ async fn the_spin_and_optimistic_strategies_survive_a_restart() {
     }
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn every_key_expires_and_a_lost_stock_is_an_error() {
     let server = RedisServer::builder().append_only().start();
     let mut sale = start_sale(&server, "mutex", 100_000);
@@ -311,7 +312,7 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
     assert_eq!(status.code(), Some(1));
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn children_show_no_address_and_end_with_their_parent_however_it_ends() {
     let server = RedisServer::builder().password("canary").start();
     let mut sale = start_sale(&server, "mutex", 100_000);
@@ -334,7 +335,7 @@ async fn children_show_no_address_and_end_with_their_parent_however_it_ends() {
     }
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_signal_ends_a_sale_although_the_server_is_frozen() {
     let server = RedisServer::start();
     let mut command = program(&["--redis", &server.url(), "--strategy", "mutex"]);
@@ -347,5 +348,3 @@ async fn a_signal_ends_a_sale_although_the_server_is_frozen() {
     server.thaw();
     assert_eq!(status.code(), Some(130));
 }
-
-use lockkeeper_testkit::lanes::main;

@@ -30,7 +30,7 @@ fn text(output: &Output) -> String {
     )
 }
 
-#[test(wire)]
+#[test(timed)]
 fn doctor_reports_guarantee_findings_and_exit_code() {
     let weak = RedisServer::start();
     let output = run(&weak.url(), &["doctor"]);
@@ -61,7 +61,7 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
     assert_eq!(code(&run("redis://cache.example?require-auth=true", &["doctor"])), 64);
 }
 
-#[test(wire)]
+#[test(long)]
 fn doctor_checks_a_quorum_and_each_of_its_nodes() {
     let servers: Vec<_> = (0..3).map(|_| RedisServer::start()).collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
@@ -91,7 +91,7 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
 }
 
 /// Each node of the quorum has its own user, as the guide describes.
-#[test(wire)]
+#[test(stores)]
 fn each_node_of_a_quorum_may_have_its_own_password() {
     let users = ["one", "two", "three"].map(|user| {
         let rules = format!("on >{user}-hunter2 ~* &* +@all");

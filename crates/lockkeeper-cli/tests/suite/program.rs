@@ -16,7 +16,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("text")
 }
 
-#[test(wire)]
+#[test]
 fn bad_usage_is_64_on_standard_error() {
     for words in [
         &[][..],
@@ -24,6 +24,10 @@ fn bad_usage_is_64_on_standard_error() {
         &["run", "name"],
         &["run", "--wait", "5", "name", "--", "true"],
         &["unlock", "name"],
+        &["run", "--lease", "0", "job", "--", "true"],
+        &["run", "--as", "fair", "--at-least", "2s", "job", "--", "true"],
+        &["run", "--wait", "soon", "job", "--", "true"],
+        &["run", "--url", "http://127.0.0.1", "job", "--", "true"],
     ] {
         let output = lockkeeper(words);
         assert_eq!(output.status.code(), Some(64), "{words:?}");
@@ -31,7 +35,32 @@ fn bad_usage_is_64_on_standard_error() {
     }
 }
 
-#[test(wire)]
+#[test]
+fn options_that_do_not_suit_several_names_are_bad_usage() {
+    for (words, printed) in [
+        (&["--at-least", "5m"][..], "one NAME"),
+        (&["--any", "--as", "fair"], "leave out --as"),
+    ] {
+        let output = lockkeeper(&[&["run"], words, &["a", "b", "--", "true"]].concat());
+        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert!(text(&output.stderr).contains(printed), "{output:?}");
+    }
+}
+
+#[test]
+fn an_unreachable_server_is_69() {
+    for words in [
+        &["run", "--wait", "0", "job", "--", "true"][..],
+        &["run", "--at-least", "2s", "job", "--", "true"],
+        &["show", "job"],
+        &["unlock", "--force", "job"],
+    ] {
+        let output = lockkeeper(words);
+        assert_eq!(output.status.code(), Some(69), "{output:?}");
+    }
+}
+
+#[test]
 fn help_and_version_are_0_on_standard_output() {
     for words in [&["--help"][..], &["run", "--help"], &["--version"]] {
         let output = lockkeeper(words);
@@ -40,7 +69,7 @@ fn help_and_version_are_0_on_standard_output() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn help_explains_the_exit_codes_and_the_environment() {
     let help = text(&lockkeeper(&["run", "--help"]).stdout);
     for part in [
@@ -55,7 +84,7 @@ fn help_explains_the_exit_codes_and_the_environment() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn neither_colour_nor_password_is_printed_into_a_pipe() {
     for words in [&["--help"][..], &["run", "--help"], &["fly"], &["show"], &["man"]] {
         let output = lockkeeper(words);
@@ -65,7 +94,7 @@ fn neither_colour_nor_password_is_printed_into_a_pipe() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn completions_know_the_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = lockkeeper(&["completions", shell]);
@@ -77,7 +106,7 @@ fn completions_know_the_commands() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn the_manual_page_has_every_command() {
     let output = lockkeeper(&["man"]);
     assert_eq!(output.status.code(), Some(0));
@@ -96,7 +125,7 @@ fn the_manual_page_has_every_command() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn the_schema_is_printed_without_a_server() {
     for (words, name) in [(&["schema"][..], "lockkeeper"), (&["schema", "locks"], "locks")] {
         let output = lockkeeper(words);
@@ -109,7 +138,7 @@ fn the_schema_is_printed_without_a_server() {
     assert!(message.contains("a-z") && !message.contains("canary"), "{message}");
 }
 
-#[test(wire)]
+#[test]
 fn commands_that_need_redis_say_so() {
     for url in [
         "postgres://127.0.0.1:1?password=canary",
@@ -123,7 +152,7 @@ fn commands_that_need_redis_say_so() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn a_store_is_either_unreachable_or_its_feature_is_named() {
     for (store, is_built) in [
         ("postgres", cfg!(feature = "postgres")),

@@ -1,29 +1,9 @@
 //! The supervisor or its guardian is killed with SIGKILL.
 
-use crate::Test;
 use crate::processes::{children, eventually, guardian, is_zombie, runs};
 use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-pub(crate) const TESTS: &[Test] = &[
-    (
-        "killed_it_leaves_neither_child_nor_grandchild",
-        killed_it_leaves_neither_child_nor_grandchild,
-    ),
-    (
-        "killed_with_its_group_it_leaves_nothing_either",
-        killed_with_its_group_it_leaves_nothing_either,
-    ),
-    (
-        "a_guardian_that_was_killed_is_replaced",
-        a_guardian_that_was_killed_is_replaced,
-    ),
-    (
-        "killed_at_any_moment_of_the_start_it_leaves_nothing",
-        killed_at_any_moment_of_the_start_it_leaves_nothing,
-    ),
-];
 
 /// A process tree that ignores SIGTERM, SIGHUP and SIGINT.
 const FAMILY: &str = "trap '' TERM HUP INT; sleep 300 & sh -c 'sleep 300 & echo $! >deep; wait' & \
@@ -42,6 +22,7 @@ fn await_end(processes: &[i32]) {
     eventually("the family's end", || !processes.iter().any(|process| runs(*process)));
 }
 
+#[test]
 fn killed_it_leaves_neither_child_nor_grandchild() {
     let stage = Stage::new(LONG_LEASE, 100);
     let (running, processes) = family(&stage);
@@ -51,6 +32,7 @@ fn killed_it_leaves_neither_child_nor_grandchild() {
     eventually("the guardian's end", || !runs(guardian));
 }
 
+#[test]
 fn killed_with_its_group_it_leaves_nothing_either() {
     let stage = Stage::new(LONG_LEASE, 100);
     // `setsid` forks if it already leads a group, so the script reports the supervisor's process id.
@@ -63,6 +45,7 @@ fn killed_with_its_group_it_leaves_nothing_either() {
     await_end(&processes);
 }
 
+#[test]
 fn a_guardian_that_was_killed_is_replaced() {
     let stage = Stage::new(LONG_LEASE, 100);
     let (running, processes) = family(&stage);
@@ -80,6 +63,7 @@ fn a_guardian_that_was_killed_is_replaced() {
     await_end(&processes);
 }
 
+#[test]
 fn killed_at_any_moment_of_the_start_it_leaves_nothing() {
     for microseconds in (0..40).map(|step| step * 250) {
         let stage = Stage::new(LONG_LEASE, 100);

@@ -1,42 +1,15 @@
 //! A lost lock stops the command.
 
-use crate::Test;
 use crate::processes::{eventually, runs};
 use crate::stage::{LONG_LEASE, Lease, Stage, text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, chown};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
-pub(crate) const TESTS: &[Test] = &[
-    ("a_loss_sends_term_and_ends_with_79", a_loss_sends_term_and_ends_with_79),
-    (
-        "a_command_that_ignores_term_is_killed_before_the_key_expires",
-        a_command_that_ignores_term_is_killed_before_the_key_expires,
-    ),
-    (
-        "the_rest_of_the_group_goes_with_the_command",
-        the_rest_of_the_group_goes_with_the_command,
-    ),
-    (
-        "a_fixed_lease_ends_the_command_without_any_notice",
-        a_fixed_lease_ends_the_command_without_any_notice,
-    ),
-    (
-        "a_renewed_hold_outlives_many_leases",
-        a_renewed_hold_outlives_many_leases,
-    ),
-    (
-        "the_guardian_kills_the_command_of_a_stalled_supervisor",
-        stalled_supervisor,
-    ),
-    (
-        "a_command_that_became_another_user_is_reported",
-        a_command_that_became_another_user_is_reported,
-    ),
-];
-
+#[test]
 fn a_loss_sends_term_and_ends_with_79() {
     let stage = Stage::new(LONG_LEASE, 15_000);
     let running = stage.script("trap 'echo cleaned; exit 0' TERM; echo >ready; while :; do sleep 0.02; done");
@@ -49,6 +22,7 @@ fn a_loss_sends_term_and_ends_with_79() {
     );
 }
 
+#[test]
 fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
     let margin = 300;
     let stage = Stage::new(LONG_LEASE, margin);
@@ -65,6 +39,7 @@ fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
     eventually("all killed", || !processes.iter().any(|process| runs(*process)));
 }
 
+#[test]
 fn the_rest_of_the_group_goes_with_the_command() {
     let stage = Stage::new(LONG_LEASE, 15_000);
     // The grandchild ignores TERM, and its parent ends long before the time for KILL.
@@ -77,6 +52,7 @@ fn the_rest_of_the_group_goes_with_the_command() {
     eventually("the grandchild's end", || !runs(grandchild));
 }
 
+#[test(timed)]
 fn a_fixed_lease_ends_the_command_without_any_notice() {
     let stage = Stage::new(Lease::Fixed(400), 15_000);
     let start = Instant::now();
@@ -89,6 +65,7 @@ fn a_fixed_lease_ends_the_command_without_any_notice() {
     );
 }
 
+#[test(timed)]
 fn a_renewed_hold_outlives_many_leases() {
     let stage = Stage::new(Lease::Renewed(800), 100);
     let start = Instant::now();
@@ -96,7 +73,8 @@ fn a_renewed_hold_outlives_many_leases() {
     assert!(start.elapsed() >= Duration::from_secs(2));
 }
 
-fn stalled_supervisor() {
+#[test(timed)]
+fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
     let stage = Stage::new(Lease::Renewed(600), 100);
     let running = stage.script("sleep 300 & echo $$ $! >ready; wait");
     let processes = stage.await_processes("ready");
@@ -113,12 +91,12 @@ fn stalled_supervisor() {
 }
 
 /// Only root can signal a process of another user. Such a command keeps running, and the supervisor warns about it.
+#[test(wire)]
 fn a_command_that_became_another_user_is_reported() {
     const OURS: &str = "65534";
     const OTHER: u32 = 65_533;
     if !Uid::effective().is_root() {
-        println!("SKIPPED: only root can prepare a command that changes its user");
-        return;
+        return lockkeeper_testkit::lanes::skip("only root can prepare a command that changes its user");
     }
     let stage = Stage::new(LONG_LEASE, 300);
     fs::set_permissions(stage.path("."), Permissions::from_mode(0o777)).expect("a folder for all");
@@ -139,18 +117,17 @@ fn a_command_that_became_another_user_is_reported() {
         ],
     );
     let process = stage.await_processes("ready")[0];
-    let await_message = |text: &str| {
-        let start = Instant::now();
-        while !stage.read("stderr").contains(text) && start.elapsed() < Duration::from_secs(10) {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    };
-    running.signal(Signal::SIGTERM);
-    await_message("SIGTERM");
-    stage.touch("lose");
-    await_message("continues without the lock");
-    let ran_on = runs(process);
+    let await_message = |text: &str| eventually(text, || stage.read("stderr").contains(text));
+    // The command must be killed even if a message is missing, because nothing else can do it.
+    let ran_on = catch_unwind(|| {
+        running.signal(Signal::SIGTERM);
+        await_message("SIGTERM");
+        stage.touch("lose");
+        await_message("continues without the lock");
+        runs(process)
+    });
     kill(Pid::from_raw(process), Signal::SIGKILL).expect("root may");
+    let ran_on = ran_on.unwrap_or(false);
     let output = running.end();
     let stderr = text(&output.stderr);
     assert!(ran_on && output.status.code() == Some(79), "{output:?}");

@@ -3,6 +3,9 @@
 //! The supervisor starts helpers by re-executing the current program. So the first argument selects what this binary
 //! runs: a helper, a stand-in for `lockkeeper run`, the leader of a terminal session, or the tests.
 
+#[macro_use]
+extern crate lockkeeper_testkit;
+
 mod guardian;
 mod loss;
 mod password;
@@ -15,12 +18,8 @@ mod stand_in;
 mod terminal;
 mod transparency;
 
-use libtest_mimic::{Arguments, Failed, Trial};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
-
-/// A test's name and function. The function fails by panicking.
-type Test = (&'static str, fn());
 
 fn main() -> ExitCode {
     if let Some(code) = lockkeeper_cli::supervisor::helper() {
@@ -34,23 +33,7 @@ fn main() -> ExitCode {
         _ => {}
     }
     handle_interrupts().expect("the signal handlers are installed");
-    let tests = [
-        transparency::TESTS,
-        signals::TESTS,
-        loss::TESTS,
-        guardian::TESTS,
-        terminal::TESTS,
-        pausing::TESTS,
-        password::TESTS,
-    ]
-    .concat();
-    let trials = tests.into_iter().map(|(name, test): Test| {
-        Trial::test(name, move || {
-            test();
-            Ok::<(), Failed>(())
-        })
-    });
-    libtest_mimic::run(&Arguments::from_args(), trials.collect()).exit_code()
+    lockkeeper_testkit::lanes::main()
 }
 
 /// Installs handlers for SIGINT and SIGQUIT, so that child processes start with the default action for both.

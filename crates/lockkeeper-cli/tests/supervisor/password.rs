@@ -1,17 +1,11 @@
 //! A password typed on the command line does not stay there.
 
-use crate::Test;
 use crate::stage::text;
 use lockkeeper_cli::arguments::{PASSWORD_VARIABLE, hide_passwords};
 use lockkeeper_cli::executable::re_execute;
 use std::process::{Command, ExitCode};
 
 pub(crate) const SUBCOMMAND: &str = "__secrecy";
-
-pub(crate) const TESTS: &[Test] = &[(
-    "a_password_moves_from_the_command_line_to_the_environment",
-    it_moves_to_the_environment,
-)];
 
 /// Re-executes as the program's `main` does, then prints the command line that `ps` would show, and the password.
 pub(crate) fn show_ourselves() -> ExitCode {
@@ -25,7 +19,8 @@ pub(crate) fn show_ourselves() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn it_moves_to_the_environment() {
+#[test]
+fn a_password_moves_from_the_command_line_to_the_environment() {
     let program = std::env::current_exe().expect("our path");
     let child = Command::new(&program)
         .args([

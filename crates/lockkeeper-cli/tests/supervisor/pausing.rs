@@ -1,18 +1,9 @@
 //! The pause after a command has exited, as between two terms.
 
-use crate::Test;
 use crate::processes::{eventually, runs};
 use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
-
-pub(crate) const TESTS: &[Test] = &[
-    (
-        "the_pause_lasts_as_long_as_it_was_meant_to",
-        the_pause_lasts_as_long_as_it_was_meant_to,
-    ),
-    ("a_signal_ends_the_pause", a_signal_ends_the_pause),
-];
 
 /// A supervisor whose command has ended.
 fn pausing(stage: &Stage, milliseconds: u64) -> Running {
@@ -23,6 +14,7 @@ fn pausing(stage: &Stage, milliseconds: u64) -> Running {
     running
 }
 
+#[test]
 fn the_pause_lasts_as_long_as_it_was_meant_to() {
     let stage = Stage::new(LONG_LEASE, 50);
     let start = Instant::now();
@@ -31,6 +23,7 @@ fn the_pause_lasts_as_long_as_it_was_meant_to() {
     assert!(start.elapsed() >= Duration::from_millis(2_000), "{:?}", start.elapsed());
 }
 
+#[test]
 fn a_signal_ends_the_pause() {
     let stage = Stage::new(LONG_LEASE, 50);
     let running = pausing(&stage, 100_000);

@@ -2,18 +2,15 @@
 
 use nix::unistd::{Pid, getsid};
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Long enough for a busy machine; a test that waits this long has failed.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Polls until the condition holds. Panics on a timeout.
-pub(crate) fn eventually(what: &str, mut seen: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !seen() {
-        assert!(start.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
+#[track_caller]
+pub(crate) fn eventually(what: &str, seen: impl FnMut() -> bool) {
+    lockkeeper_testkit::block_until(what, TIMEOUT, seen);
 }
 
 /// The state letter and the parent.

@@ -11,7 +11,6 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 pub(crate) const SUBCOMMAND: &str = "__session";
 const PROMPT: &str = "prompt> ";
@@ -103,22 +102,11 @@ impl Screen {
 
     /// Waits until `text` appears after the previous match.
     pub(crate) fn expect(&mut self, text: &str) {
-        let start = Instant::now();
-        loop {
-            {
-                let shown = self.shown.lock().expect("no panic");
-                if let Some(place) = shown[self.read..].find(text) {
-                    self.read += place + text.len();
-                    return;
-                }
-                assert!(
-                    start.elapsed() < TIMEOUT,
-                    "not shown: {text:?} in\n{}",
-                    &shown[self.read..]
-                );
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        let place = lockkeeper_testkit::block_until(text, TIMEOUT, || {
+            let unread = &self.shown.lock().expect("no panic")[self.read..];
+            unread.find(text).ok_or_else(|| unread.to_owned())
+        });
+        self.read += place + text.len();
     }
 
     /// Checks the exit code of the last command through the shell.

@@ -1,32 +1,9 @@
 //! Signals to the supervisor.
 
-use crate::Test;
 use crate::processes::{eventually, guardian, is_stopped, runs};
 use crate::stage::{LONG_LEASE, Stage, text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-pub(crate) const TESTS: &[Test] = &[
-    (
-        "an_ignored_hangup_does_not_end_the_wait",
-        an_ignored_hangup_does_not_end_the_wait,
-    ),
-    ("signals_are_forwarded", signals_are_forwarded),
-    ("grandchildren_get_them_too", grandchildren_get_them_too),
-    (
-        "a_command_ended_by_a_signal_is_128_and_its_number",
-        a_command_ended_by_a_signal_is_128_and_its_number,
-    ),
-    (
-        "a_signal_ends_the_wait_for_the_lock",
-        a_signal_ends_the_wait_for_the_lock,
-    ),
-    ("an_ignored_hangup_stays_ignored", an_ignored_hangup_stays_ignored),
-    (
-        "a_stopped_command_without_a_terminal_keeps_its_hold",
-        a_stopped_command_without_a_terminal_keeps_its_hold,
-    ),
-];
 
 const ALL: [Signal; 8] = [
     Signal::SIGTERM,
@@ -39,6 +16,7 @@ const ALL: [Signal; 8] = [
     Signal::SIGWINCH,
 ];
 
+#[test]
 fn signals_are_forwarded() {
     for signal in ALL {
         let stage = Stage::new(LONG_LEASE, 100);
@@ -56,6 +34,7 @@ fn signals_are_forwarded() {
     }
 }
 
+#[test]
 fn grandchildren_get_them_too() {
     let stage = Stage::new(LONG_LEASE, 100);
     let running = stage.script("sleep 300 & echo $! >grandchild; trap 'wait; exit 4' TERM; echo >ready; wait");
@@ -65,6 +44,7 @@ fn grandchildren_get_them_too() {
     assert!(!runs(stage.await_processes("grandchild")[0]));
 }
 
+#[test]
 fn a_command_ended_by_a_signal_is_128_and_its_number() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
         let stage = Stage::new(LONG_LEASE, 100);
@@ -76,6 +56,7 @@ fn a_command_ended_by_a_signal_is_128_and_its_number() {
     assert_eq!(Stage::new(LONG_LEASE, 100).script("kill -KILL $$").code(), Some(137));
 }
 
+#[test]
 fn a_signal_ends_the_wait_for_the_lock() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
         let stage = Stage::new(LONG_LEASE, 100);
@@ -88,6 +69,7 @@ fn a_signal_ends_the_wait_for_the_lock() {
     }
 }
 
+#[test]
 fn an_ignored_hangup_does_not_end_the_wait() {
     let stage = Stage::new(LONG_LEASE, 100);
     stage.touch("busy");
@@ -99,6 +81,7 @@ fn an_ignored_hangup_does_not_end_the_wait() {
     assert_eq!(running.code(), Some(128 + Signal::SIGTERM as i32));
 }
 
+#[test]
 fn an_ignored_hangup_stays_ignored() {
     let stage = Stage::new(LONG_LEASE, 100);
     let script = "trap 'echo got-TERM; exit 9' TERM; echo >ready; while :; do sleep 0.02; done";
@@ -114,6 +97,7 @@ fn an_ignored_hangup_stays_ignored() {
     );
 }
 
+#[test]
 fn a_stopped_command_without_a_terminal_keeps_its_hold() {
     let stage = Stage::new(LONG_LEASE, 100);
     // Without a terminal no shell would continue the supervisor, so it must not stop.

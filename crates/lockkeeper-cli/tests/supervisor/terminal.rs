@@ -1,36 +1,8 @@
 //! Job control on a real terminal.
 
-use crate::Test;
 use crate::processes::{eventually, is_stopped, runs};
 use crate::screen::Screen;
 use crate::stage::{LONG_LEASE, Lease, Stage};
-
-pub(crate) const TESTS: &[Test] = &[
-    ("the_command_has_the_terminal", the_command_has_the_terminal),
-    (
-        "an_interrupt_key_reaches_the_command_once",
-        an_interrupt_key_reaches_the_command_once,
-    ),
-    (
-        "the_suspend_key_stops_the_job_and_it_can_go_on",
-        the_suspend_key_stops_the_job_and_it_can_go_on,
-    ),
-    (
-        "a_job_suspended_past_its_lease_never_goes_on",
-        a_job_suspended_past_its_lease_never_goes_on,
-    ),
-    (
-        "a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front",
-        background,
-    ),
-    ("in_a_pipeline_the_command_can_still_ask_for_the_terminal", pipeline),
-    (
-        "the_wait_for_the_lock_can_be_suspended_and_interrupted",
-        the_wait_can_be_suspended,
-    ),
-    ("the_modes_of_the_terminal_come_back_after_a_kill", the_modes_come_back),
-    ("a_suspend_key_that_no_shell_would_undo_is_ignored", nobody_to_continue),
-];
 
 const SUSPEND: &str = "\u{1a}";
 const INTERRUPT: &str = "\u{3}";
@@ -42,6 +14,7 @@ fn line(stage: &Stage, script: &str) -> String {
     stage.words(&["sh", path.to_str().expect("text")]).join(" ")
 }
 
+#[test]
 fn the_command_has_the_terminal() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
@@ -55,6 +28,7 @@ fn the_command_has_the_terminal() {
     screen.expect_code(5);
 }
 
+#[test]
 fn an_interrupt_key_reaches_the_command_once() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
@@ -74,6 +48,7 @@ fn an_interrupt_key_reaches_the_command_once() {
     screen.expect_code(130);
 }
 
+#[test]
 fn the_suspend_key_stops_the_job_and_it_can_go_on() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
@@ -94,6 +69,7 @@ fn the_suspend_key_stops_the_job_and_it_can_go_on() {
     screen.expect_code(5);
 }
 
+#[test(timed)]
 fn a_job_suspended_past_its_lease_never_goes_on() {
     let stage = Stage::new(Lease::Renewed(500), 100);
     let mut screen = Screen::shell();
@@ -109,7 +85,8 @@ fn a_job_suspended_past_its_lease_never_goes_on() {
     assert_eq!(stage.read("work"), work, "the command ran after the lease expired");
 }
 
-fn background() {
+#[test]
+fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     screen.command(&format!(
@@ -126,7 +103,8 @@ fn background() {
     screen.expect_code(5);
 }
 
-fn pipeline() {
+#[test]
+fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "read piped; echo ready-$((3 + 4)); read typed </dev/tty; echo \"both:$piped:$typed:\"";
@@ -144,7 +122,8 @@ fn pipeline() {
     screen.expect_code(130);
 }
 
-fn the_wait_can_be_suspended() {
+#[test]
+fn the_wait_for_the_lock_can_be_suspended_and_interrupted() {
     let stage = Stage::new(LONG_LEASE, 100);
     stage.touch("busy");
     let mut screen = Screen::shell();
@@ -165,7 +144,8 @@ fn the_wait_can_be_suspended() {
     screen.expect_code(130);
 }
 
-fn the_modes_come_back() {
+#[test]
+fn the_modes_of_the_terminal_come_back_after_a_kill() {
     let stage = Stage::new(LONG_LEASE, 50);
     let words = line(&stage, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
     // No job control here: such a shell would put the modes back itself.
@@ -178,7 +158,8 @@ fn the_modes_come_back() {
     screen.expect("all-shown");
 }
 
-fn nobody_to_continue() {
+#[test]
+fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
     let stage = Stage::new(LONG_LEASE, 100);
     let words = line(&stage, "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5");
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-")]);

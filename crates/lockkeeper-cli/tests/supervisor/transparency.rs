@@ -1,6 +1,5 @@
 //! A supervised command behaves as if it had been started directly.
 
-use crate::Test;
 use crate::processes::{children, eventually, guardian, is_zombie, runs};
 use crate::stage::{LONG_LEASE, Stage, text};
 use crate::stand_in::{OWNER, TOKEN};
@@ -10,37 +9,7 @@ use nix::unistd::Pid;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-pub(crate) const TESTS: &[Test] = &[
-    (
-        "input_output_and_error_pass_through",
-        input_output_and_error_pass_through,
-    ),
-    ("the_commands_code_is_ours", the_commands_code_is_ours),
-    (
-        "a_missing_command_is_127_and_one_that_cannot_run_126",
-        a_missing_command_is_127_and_one_that_cannot_run_126,
-    ),
-    ("the_command_learns_about_its_hold", the_command_learns_about_its_hold),
-    ("the_command_leads_its_own_group", the_command_leads_its_own_group),
-    (
-        "the_command_has_the_callers_signal_settings",
-        the_command_has_the_callers_signal_settings,
-    ),
-    (
-        "no_descriptor_of_ours_is_left_in_the_command",
-        no_descriptor_of_ours_is_left_in_the_command,
-    ),
-    (
-        "a_caller_that_ignores_child_signals_does_no_harm",
-        a_caller_that_ignores_child_signals_does_no_harm,
-    ),
-    (
-        "background_processes_outlive_the_command",
-        background_processes_outlive_the_command,
-    ),
-    ("nothing_else_is_left", nothing_else_is_left),
-];
-
+#[test]
 fn input_output_and_error_pass_through() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut running = stage.script("cat; echo problem >&2");
@@ -51,6 +20,7 @@ fn input_output_and_error_pass_through() {
     assert_eq!(output.status.code(), Some(0));
 }
 
+#[test]
 fn the_commands_code_is_ours() {
     for code in [0, 1, 7, 75, 126, 127, 255] {
         assert_eq!(
@@ -60,6 +30,7 @@ fn the_commands_code_is_ours() {
     }
 }
 
+#[test]
 fn a_missing_command_is_127_and_one_that_cannot_run_126() {
     let stage = Stage::new(LONG_LEASE, 100);
     let output = stage.start(&["no-such-command-anywhere"]).end();
@@ -77,6 +48,7 @@ fn a_missing_command_is_127_and_one_that_cannot_run_126() {
     assert!(text(&output.stderr).contains("cannot run"), "{output:?}");
 }
 
+#[test]
 fn the_command_learns_about_its_hold() {
     let before = Moment::now().time_since_boot().as_millis();
     let output = Stage::new(LONG_LEASE, 100).start(&["env"]).end();
@@ -105,10 +77,11 @@ fn the_command_learns_about_its_hold() {
     );
 }
 
+#[test]
 fn the_command_leads_its_own_group() {
     let output = text(
         &Stage::new(LONG_LEASE, 100)
-            .script("echo $$ $(ps -o pgid= -p $$)")
+            .script("echo $$ $(cut -d ' ' -f 5 /proc/$$/stat)")
             .end()
             .stdout,
     );
@@ -128,6 +101,7 @@ fn both_ways(wrapper: &[&str], command: &[&str]) -> [String; 2] {
     [text(&supervised.stdout), text(&direct.stdout)]
 }
 
+#[test]
 fn the_command_has_the_callers_signal_settings() {
     for option in [
         "--ignore-signal=HUP",
@@ -142,17 +116,20 @@ fn the_command_has_the_callers_signal_settings() {
     }
 }
 
+#[test]
 fn no_descriptor_of_ours_is_left_in_the_command() {
     let [supervised, direct] = both_ways(&["env"], &["ls", "/proc/self/fd"]);
     assert_eq!(supervised, direct);
 }
 
+#[test]
 fn a_caller_that_ignores_child_signals_does_no_harm() {
     let stage = Stage::new(LONG_LEASE, 100);
     let running = stage.start_through(&["env", "--ignore-signal=CHLD"], &["sh", "-c", "exit 7"]);
     assert_eq!(running.code(), Some(7));
 }
 
+#[test]
 fn background_processes_outlive_the_command() {
     let stage = Stage::new(LONG_LEASE, 100);
     let running = stage.script("sleep 300 </dev/null >/dev/null 2>&1 & echo $! >left; exit 3");
@@ -163,6 +140,7 @@ fn background_processes_outlive_the_command() {
     assert!(lives, "the supervisor does not kill the command's background processes");
 }
 
+#[test]
 fn nothing_else_is_left() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut running = stage.script("echo $$ >ready; read line");

@@ -5,7 +5,7 @@ use lockkeeper_testkit::RedisServer;
 use serde_json::Value;
 use std::process::Command;
 
-#[test(stores)]
+#[test(long)]
 fn processes_share_one_sale() {
     let redis = RedisServer::start();
     let output = Command::new(PROGRAM)
@@ -45,7 +45,7 @@ fn processes_share_one_sale() {
     }
 }
 
-#[test(stores)]
+#[test(long)]
 fn the_table_is_printed_and_several_processes_need_a_server() {
     let run = |arguments: &[&str]| {
         Command::new(PROGRAM)

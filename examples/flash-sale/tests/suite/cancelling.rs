@@ -80,7 +80,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
     service.stop().await;
 }
 
-#[test(stores)]
+#[test(timed)]
 async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
     let service = start(|arguments| arguments.think = Duration::from_millis(300)).await;
     for (number, strategy) in ["mutex", "fenced", "read-write", "semaphore"].into_iter().enumerate() {

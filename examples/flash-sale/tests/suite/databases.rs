@@ -116,7 +116,7 @@ async fn sqlite() {
     }
 }
 
-#[test(stores)]
+#[test(long)]
 async fn mariadb() {
     let Some((_server, port)) = start_mariadb(None) else {
         return;
@@ -132,7 +132,7 @@ async fn postgres() {
 }
 
 #[cfg(feature = "tls")]
-#[test(stores)]
+#[test(long)]
 async fn mariadb_over_tls() {
     let authority = Authority::new();
     let Some((_server, port)) = start_mariadb(Some(&authority.issue(&["127.0.0.1"]))) else {
@@ -185,7 +185,7 @@ async fn sells_over_tls_alone(url: &str, authority: &Authority, known: &str, oth
 /// Starts a server with a database `test`. With a certificate, it requires TLS.
 fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     if !present("mariadbd") || !present("mariadb-install-db") {
-        println!("SKIPPED: no mariadbd here; install the package mariadb-server to run this test");
+        lockkeeper_testkit::lanes::skip("mariadbd is missing: install the package mariadb-server");
         return None;
     }
     let folder = tempfile::tempdir().expect("a folder");

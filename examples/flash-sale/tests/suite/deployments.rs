@@ -59,7 +59,7 @@ async fn one_server() {
     assert!(kept.iter().all(may_stay), "{kept:?}");
 }
 
-#[test(stores)]
+#[test(long)]
 async fn one_postgres_for_both_stock_and_locks() {
     let server = PostgresServer::start().await;
     let stores = StoreArguments {
@@ -69,19 +69,19 @@ async fn one_postgres_for_both_stock_and_locks() {
     sells_out(&stores, Deployment::Postgres).await;
 }
 
-#[test(stores)]
+#[test(long)]
 async fn sentinel() {
     let group = ReplicatedGroup::start().await;
     sells_each_ticket_once(&group.url()).await;
 }
 
-#[test(stores)]
+#[test(long)]
 async fn cluster() {
     let cluster = RedisCluster::start(3, false).await;
     sells_each_ticket_once(&cluster.url()).await;
 }
 
-#[test(stores)]
+#[test(long)]
 async fn a_quorum_whole_and_without_one_of_its_masters() {
     let (masters, url) = independent_masters(3);
     sells_each_ticket_once(&url).await;
@@ -90,7 +90,7 @@ async fn a_quorum_whole_and_without_one_of_its_masters() {
 }
 
 /// The service continues on the new master, and sells no ticket twice during the failover.
-#[test(stores)]
+#[test(long)]
 async fn a_sale_goes_on_after_a_failover() {
     let group = ReplicatedGroup::start().await;
     let service = start(|arguments| arguments.stores = on_redis(&group.url())).await;
@@ -160,7 +160,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     service.stop().await;
 }
 
-#[test(stores)]
+#[test(long)]
 fn the_benchmark_runs_only_supported_strategies() {
     let (_masters, url) = independent_masters(3);
     let bench = |strategies: &[&str]| {

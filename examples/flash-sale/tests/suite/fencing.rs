@@ -6,7 +6,7 @@ use flash_sale::stock::{Condition, Sale, Stock, sqlite_url};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{PostgresServer, RedisServer, wait_until};
 
-#[test(stores)]
+#[test(timed)]
 async fn the_late_write_of_a_frozen_holder_is_refused() {
     // The holder would learn of the forced unlock only at its next renewal, so it writes.
     resume_after_another_sale("10m", true)
@@ -14,7 +14,7 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
         .is_problem(503, "fenced-off");
 }
 
-#[test(stores)]
+#[test(long)]
 async fn a_holder_that_is_frozen_past_its_lease_does_not_write() {
     resume_after_another_sale("500ms", false)
         .await
@@ -65,7 +65,7 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
     late
 }
 
-#[test(stores)]
+#[test(long)]
 async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires() {
     let server = PostgresServer::start().await;
     // The resumed holder knows from its clock that the lock is lost.
@@ -74,7 +74,7 @@ async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires(
     late.is_problem(503, "lock-lost");
 }
 
-#[test(stores)]
+#[test(long)]
 async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
     let server = PostgresServer::start().await;
     let locks = server.url() + "?session-timeout=10m";
@@ -84,7 +84,7 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
     late.is_problem(503, if has_noticed { "lock-lost" } else { "fenced-off" });
 }
 
-#[test(stores)]
+#[test(long)]
 async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
     let (server, redis) = (PostgresServer::start().await, RedisServer::start());
     let late = resume_in_a_transaction(&server, &redis.url(), true).await;

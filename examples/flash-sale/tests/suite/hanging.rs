@@ -19,7 +19,7 @@ async fn is_held(service: &Service, strategy: &str) -> bool {
     service.keeper().inspect(name).await.expect("an answer").is_held()
 }
 
-#[test(stores)]
+#[test(long)]
 async fn a_hung_sale_releases_the_lock() {
     let redis = RedisServer::start();
     let folder = tempfile::tempdir().expect("a folder");
@@ -50,7 +50,7 @@ async fn a_hung_sale_releases_the_lock() {
     service.stop().await;
 }
 
-#[test(stores)]
+#[test(long)]
 async fn a_hung_sale_does_not_block_shutdown() {
     let folder = tempfile::tempdir().expect("a folder");
     let database = sqlite_url(&folder.path().join("stock.db")).expect("text");

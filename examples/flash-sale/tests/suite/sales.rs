@@ -30,12 +30,9 @@ pub(crate) async fn sell(targets: Vec<SocketAddr>, service: &Service, strategy: 
 /// Asserts that every request got a response, each ticket was sold once, and every sale is recorded.
 #[track_caller]
 pub(crate) fn assert_sold_out(sale: &Figures) {
+    assert_eq!(sale.books.oversold, 0, "two holders sold one ticket: {sale:?}");
     assert_eq!((sale.bought, sale.sold_out), (STOCK, REQUESTS - STOCK), "{sale:?}");
-    assert_eq!(
-        (sale.books.sold, sale.books.left, sale.books.oversold),
-        (STOCK, 0, 0),
-        "{sale:?}"
-    );
+    assert_eq!((sale.books.sold, sale.books.left), (STOCK, 0), "{sale:?}");
     assert!(
         !sale.broke_a_promise() && sale.failed == 0 && sale.wait.p50 <= sale.wait.max,
         "{sale:?}"

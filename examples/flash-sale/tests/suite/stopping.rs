@@ -4,7 +4,7 @@ use crate::stage::{SOON, buy, start_process};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};
 
-#[test(stores)]
+#[test(timed)]
 async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
@@ -78,6 +78,7 @@ async fn a_second_signal_ends_the_grace() {
 fn invalid_settings_fail_at_startup() {
     let database = format!("postgres://shop@{}/shop", lockkeeper_testkit::free_address());
     for (option, value, reason) in [
+        // untimed: the lease is refused
         ("--lease", "1ms", "lease"),
         ("--database", database.as_str(), "refused"),
         ("--locks", "redis://127.0.0.1:1", "refused"),

@@ -25,14 +25,14 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
     until("the second campaigns", || {
         !runtime.block_on(server.pubsub_channels()).is_empty()
     });
-    assert!(!second.has_started());
+    assert!(!second.has_started(), "two holders");
     // The signal is forwarded to the command, and the program exits with the command.
     first.signal(Signal::SIGTERM);
     assert_eq!(first.ended().0.code(), Some(143));
     let second = second.started();
     let found = show(&server, "jobs");
     assert_eq!(found["holders"][0]["candidate"], "two");
-    assert!(found["token"].as_u64().unwrap() > term);
+    assert!(found["token"].as_u64().unwrap() > term, "the token fell: {found}");
     second.signal(Signal::SIGTERM);
     assert_eq!(second.ended().0.code(), Some(143));
     assert_eq!(show(&server, "jobs")["state"], "free");
@@ -69,11 +69,11 @@ fn the_command_runs_again_at_the_next_term() {
     let ended = status.unwrap().code();
     assert!(ended == Some(143) || ended == Some(3), "{status:?}");
     let terms: Vec<u64> = lines().iter().map(|line| line.parse().unwrap()).collect();
-    assert!(terms.is_sorted_by(|one, next| one < next), "{terms:?}");
+    assert!(terms.is_sorted_by(|one, next| one < next), "a token fell: {terms:?}");
     until("nobody leads", || show(&server, "jobs")["state"] == "free");
 }
 
-#[test(wire)]
+#[test(timed)]
 fn a_deposed_leader_is_stopped_and_campaigns_again() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
@@ -99,22 +99,27 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
     assert_eq!(code(&output), 0, "{output:?}");
     until("another term", || terms().len() == 2);
     let terms = terms();
-    assert!(terms[0].1 < terms[1].1, "{terms:?}");
+    assert!(terms[0].1 < terms[1].1, "the token fell: {terms:?}");
     assert!(
         !std::path::Path::new(&format!("/proc/{}", terms[0].0)).exists(),
         "the first command is gone"
     );
 }
 
-#[test(wire)]
-fn once_ends_with_the_commands_code_or_with_79() {
+#[test(timed)]
+fn once_ends_with_79_if_the_leader_is_deposed() {
     let server = RedisServer::start();
-    let output = run(&server, &["elect", "--once", "jobs", "--", "sh", "-c", "exit 7"]);
-    assert_eq!(code(&output), 7, "{output:?}");
     let deposed = candidate(&server, &["--once", "--lease", "1500ms"], "one").started();
     assert_eq!(code(&run(&server, &["unlock", "--force", "jobs"])), 0);
     let (status, text) = deposed.ended();
     assert_eq!(status.code(), Some(79), "{text}");
+}
+
+#[test(wire)]
+fn once_ends_with_the_commands_code() {
+    let server = RedisServer::start();
+    let output = run(&server, &["elect", "--once", "jobs", "--", "sh", "-c", "exit 7"]);
+    assert_eq!(code(&output), 7, "{output:?}");
     let output = run(&server, &["elect", "jobs", "--", "no-such-command-anywhere"]);
     assert_eq!(code(&output), 127, "a missing command is not retried: {output:?}");
     let output = run(
@@ -124,7 +129,7 @@ fn once_ends_with_the_commands_code_or_with_79() {
     assert_eq!(code(&output), 64, "{output:?}");
 }
 
-#[test(wire)]
+#[test(long)]
 fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     let server = RedisServer::start();
     let lease = ["--lease", "2s"];
@@ -139,7 +144,7 @@ fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     assert_eq!(second.ended().0.code(), Some(143));
 }
 
-#[test(wire)]
+#[test(long)]
 fn a_standby_outlives_an_outage_of_the_server() {
     let server = RedisServer::builder().append_only().start();
     let leader = candidate(&server, &["--once", "--lease", "2s"], "one").started();

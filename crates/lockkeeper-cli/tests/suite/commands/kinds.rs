@@ -1,23 +1,15 @@
-//! `run --as` and `run --at-least` with real processes, for each kind of lock.
-
-use std::time::{Duration, Instant};
+//! `run --as` with real processes, for each kind of lock.
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, code, run, show, side_by_side, until};
-
-/// Runs `true` under the lock without waiting, and returns the exit code.
-pub(super) fn try_run(server: &RedisServer, options: &[&str], name: &str) -> i32 {
-    let words = [&["run", "--wait", "0"], options, &[name, "--", "true"]].concat();
-    code(&run(server, &words))
-}
+use super::stage::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, until};
 
 #[test(wire)]
 fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     let server = RedisServer::start();
     let fair = ["--as", "fair"];
     let holder = Background::start(&server, &fair, "line").started();
-    assert_eq!(try_run(&server, &fair, "line"), 75);
+    assert_busy(&try_run(&server, &fair, &["line"]));
     let second = Background::start(&server, &fair, "line");
     until("the second waits", || {
         show(&server, "line")["waiters"]
@@ -37,7 +29,7 @@ fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     );
     holder.finish_command();
     let second = second.started();
-    assert!(!third.has_started(), "out of its turn");
+    assert!(!third.has_started(), "two holders: the third is out of its turn");
     second.finish_command();
     let third = third.started();
     third.finish_command();
@@ -52,7 +44,7 @@ fn readers_run_together_and_a_writer_alone() {
     let (read, write) = (["--as", "read"], ["--as", "write"]);
     let one = Background::start(&server, &read, "prices").started();
     let two = Background::start(&server, &read, "prices").started();
-    assert_eq!(try_run(&server, &write, "prices"), 75);
+    assert_busy(&try_run(&server, &write, &["prices"]));
     let found = show(&server, "prices");
     assert_eq!(
         (&found["kind"], &found["state"]),
@@ -70,14 +62,12 @@ fn readers_run_together_and_a_writer_alone() {
         assert_eq!(reader.ended().0.code(), Some(0));
     }
     let writer = Background::start(&server, &write, "prices").started();
-    assert_eq!(
-        (try_run(&server, &read, "prices"), try_run(&server, &write, "prices")),
-        (75, 75)
-    );
+    assert_busy(&try_run(&server, &read, &["prices"]));
+    assert_busy(&try_run(&server, &write, &["prices"]));
     assert_eq!(show(&server, "prices")["holders"][0]["mode"], "write");
     let output = run(&server, &["unlock", "--force", "prices"]);
     assert_eq!(code(&output), 0, "{output:?}");
-    assert_eq!(try_run(&server, &read, "prices"), 0);
+    assert_ran(&try_run(&server, &read, &["prices"]));
     drop(writer);
 }
 
@@ -87,9 +77,9 @@ fn permits_limit_concurrent_commands() {
     let permit = ["--as", "permit", "--permits", "2"];
     let one = Background::start(&server, &permit, "workers").started();
     let two = Background::start(&server, &permit, "workers").started();
-    assert_eq!(try_run(&server, &permit, "workers"), 75);
+    assert_busy(&try_run(&server, &permit, &["workers"]));
     // Without `--permits`, the existing number applies.
-    assert_eq!(try_run(&server, &["--as", "permit"], "workers"), 75);
+    assert_busy(&try_run(&server, &["--as", "permit"], &["workers"]));
     let found = show(&server, "workers");
     assert_eq!((&found["kind"], &found["state"]), (&"semaphore".into(), &"held".into()));
     assert_eq!(found["holders"].as_array().unwrap().len(), 2);
@@ -116,8 +106,8 @@ fn a_new_number_of_permits_replaces_the_old_one() {
     let server = RedisServer::start();
     let permits = |total| ["--as", "permit", "--permits", total];
     let _holder = Background::start(&server, &permits("1"), "workers").started();
-    assert_eq!(try_run(&server, &permits("2"), "workers"), 0);
-    assert_eq!(try_run(&server, &permits("1"), "workers"), 75);
+    assert_ran(&try_run(&server, &permits("2"), &["workers"]));
+    assert_busy(&try_run(&server, &permits("1"), &["workers"]));
 }
 
 #[test(wire)]
@@ -133,13 +123,14 @@ fn unset_permits_are_reported_at_once() {
     let printed = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!((code(&output), printed.matches(unset).count()), (75, 1), "{printed}");
     // Setting the permits unblocks the waiter. There are enough for both processes, in either order.
-    assert_eq!(try_run(&server, &["--as", "permit", "--permits", "2"], "workers"), 0);
+    assert_ran(&try_run(&server, &["--as", "permit", "--permits", "2"], &["workers"]));
     waiting.finish_command();
     assert_eq!(waiting.ended().0.code(), Some(0));
 }
 
-#[test(wire)]
-fn each_kind_explains_why_it_is_busy() {
+/// The server has only the last moments of a wait to confirm that it is still there.
+#[test(wire = ["0"], timed = ["2s"])]
+fn each_kind_explains_why_it_is_busy(wait: &str) {
     let server = RedisServer::start();
     let by_one: [(&[&str], &[&str], &str); 6] = [
         (&["--as", "mutex"], &["--as", "mutex"], "held by lockkeeper"),
@@ -168,20 +159,16 @@ fn each_kind_explains_why_it_is_busy() {
     side_by_side(by_one.into_iter().enumerate(), |(place, (held, asked, printed))| {
         let name = format!("name-{place}");
         let holder = Background::start(&server, held, &name).started();
-        for wait in ["0", "2s"] {
-            let words = [&["run", "--wait", wait], asked, &[&name, "--", "true"]].concat();
-            let output = run(&server, &words);
-            let text = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert_eq!(code(&output), 75, "{asked:?}: {text}");
-            let errors: Vec<_> = text
-                .lines()
-                .filter(|line| !line.starts_with("lockkeeper: waiting for"))
-                .collect();
-            assert!(
-                matches!(*errors, [error] if error.contains(printed)),
-                "{asked:?}: {text}"
-            );
-        }
+        let words = [&["run", "--wait", wait], asked, &[&name, "--", "true"]].concat();
+        let text = assert_busy(&run(&server, &words));
+        let errors: Vec<_> = text
+            .lines()
+            .filter(|line| !line.starts_with("lockkeeper: waiting for"))
+            .collect();
+        assert!(
+            matches!(*errors, [error] if error.contains(printed)),
+            "{asked:?}: {text}"
+        );
         holder.finish_command();
         assert_eq!(holder.ended().0.code(), Some(0));
     });
@@ -233,64 +220,4 @@ fn a_name_of_another_kind_is_reported() {
     }
     holder.finish_command();
     assert_eq!(holder.ended().0.code(), Some(0));
-}
-
-#[test(wire)]
-fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
-    let server = RedisServer::start();
-    side_by_side(["redisson", "plain"], |layout| {
-        let options = ["--layout", layout, "--at-least", "3s"];
-        let words = [&["run"], &options[..], &[layout, "--", "true"]].concat();
-        let before = Instant::now();
-        assert_eq!(code(&run(&server, &words)), 0);
-        assert!(
-            before.elapsed() < Duration::from_secs(3),
-            "the program does not wait for the cooldown"
-        );
-        let found = show(&server, layout);
-        assert_eq!((&found["kind"], &found["state"]), (&"mutex".into(), &"cooldown".into()));
-        assert!(found["holders"].as_array().unwrap().is_empty());
-        assert!(found["cooldown_ms"].as_u64().is_some_and(|left| left <= 3_000));
-        // Without `--wait`, a run during the cooldown exits at once.
-        let second = run(&server, &words);
-        assert_eq!(code(&second), 75, "{second:?}");
-        let text = String::from_utf8_lossy(&second.stderr).into_owned();
-        assert!(text.contains("in this period"), "{text}");
-        let mutex = run(
-            &server,
-            &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
-        );
-        assert_eq!(code(&mutex), 75, "{mutex:?}");
-        assert!(
-            String::from_utf8_lossy(&mutex.stderr).contains("its period"),
-            "{mutex:?}"
-        );
-        let patient = [&["run", "--wait", "10s"], &options[..], &[layout, "--", "true"]].concat();
-        assert_eq!(code(&run(&server, &patient)), 0);
-        assert!(before.elapsed() >= Duration::from_secs(3));
-        assert_eq!(code(&run(&server, &["unlock", "--force", layout])), 0);
-        assert_eq!(show(&server, layout)["state"], "free");
-    });
-}
-
-#[test(wire)]
-fn a_job_that_cannot_start_leaves_the_period_to_others() {
-    let server = RedisServer::start();
-    let output = run(
-        &server,
-        &["run", "--at-least", "1h", "job", "--", "no-such-command-anywhere"],
-    );
-    assert_eq!(code(&output), 127, "{output:?}");
-    assert_eq!(show(&server, "job")["state"], "free");
-}
-
-#[test(wire)]
-fn a_killed_job_keeps_its_period() {
-    let server = RedisServer::start();
-    let options = ["--at-least", "4s", "--fixed", "--lease", "2s"];
-    let before = Instant::now();
-    let job = Background::start(&server, &options, "job").started();
-    job.signal(nix::sys::signal::Signal::SIGKILL);
-    until("the end of its period", || try_run(&server, &options, "job") == 0);
-    assert!(before.elapsed() >= Duration::from_secs(4), "{:?}", before.elapsed());
 }

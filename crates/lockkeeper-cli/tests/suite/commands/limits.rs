@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
+use lockkeeper_testkit::{Matcher, Need, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
 use super::stage::{Background, code, lockkeeper, preloadable, side_by_side, until};
@@ -10,7 +10,7 @@ use super::stage::{Background, code, lockkeeper, preloadable, side_by_side, unti
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);
 
-#[test(wire)]
+#[test(timed)]
 fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
     // Long enough for each waiter to start, notice the freeze, and send a request that stays unanswered.
     const WAIT: Duration = Duration::from_secs(6);
@@ -51,7 +51,7 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
     server.thaw();
 }
 
-#[test(wire)]
+#[test(timed)]
 fn a_frozen_server_adds_nothing_to_the_wait() {
     const WAIT: Duration = Duration::from_secs(2);
     let server = RedisServer::start();
@@ -72,7 +72,7 @@ fn a_frozen_server_adds_nothing_to_the_wait() {
     assert!((0..5).any(is_on_time));
 }
 
-#[test(wire)]
+#[test(long)]
 fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -105,8 +105,9 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     assert!(took < Duration::from_millis(1_500), "{took:?}: {output:?}");
 }
 
-#[test(wire)]
+#[test(long)]
 fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
+    needs!(Need::CCompiler);
     let server = RedisServer::start();
     let library = preloadable(&server, "hanging_lookup");
     let url = format!("redis://localhost:{}", server.address().port());

@@ -6,7 +6,7 @@ use lockkeeper_testkit::RedisServer;
 
 use super::stage::{Background, code, run, show, until};
 
-#[test(wire)]
+#[test(timed)]
 fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").started();
@@ -62,7 +62,7 @@ fn the_busy_code_applies_only_if_another_client_came_first() {
     }
 }
 
-#[test(wire)]
+#[test(timed)]
 fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
     let server = RedisServer::start();
     let _holder = Background::start(&server, &[], "job").started();

@@ -1,6 +1,7 @@
 //! `run`, `elect`, `show` and `unlock` as a user types them, against a real server.
 
 mod elections;
+mod jobs;
 mod kinds;
 mod limits;
 mod messages;

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{Need, RedisServer};
 
 use super::stage::{Program, lockkeeper, preloadable, until};
 
@@ -13,6 +13,7 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     // Each orphan prints its id. Half of them die of a real-time signal.
     const SCRIPT: &str = "for n in $(seq 25); do (sh -c 'echo $$' &); (sh -c 'echo $$; kill -40 $$' &); done; \
                           read line; exit 7";
+    needs!(Need::CCompiler);
     let server = RedisServer::start();
     let library = preloadable(&server, "subreaper");
     for words in [&["run", "job"][..], &["elect", "--once", "chief"]] {
@@ -34,6 +35,7 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
 
 #[test(wire)]
 fn a_candidate_reaps_orphans_between_its_terms() {
+    needs!(Need::CCompiler);
     let server = RedisServer::start();
     let mut command = lockkeeper(&server);
     command.env("LD_PRELOAD", preloadable(&server, "subreaper"));

@@ -7,7 +7,7 @@ use lockkeeper_testkit::RedisServer;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::stage::{Background, code, lockkeeper, run, show, side_by_side, until};
+use super::stage::{Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, try_run, until};
 
 #[test(wire)]
 fn the_command_runs_under_the_lock_and_its_code_comes_back() {
@@ -42,31 +42,18 @@ fn a_command_that_cannot_run_frees_the_lock() {
     assert_eq!(code(&output), 143);
 }
 
-#[test(wire)]
-fn a_held_lock_is_not_acquired_in_time() {
+#[test(wire = [0_u8], timed = [2_u8])]
+fn a_held_lock_is_not_acquired_in_time(seconds: u64) {
     let server = RedisServer::start();
     side_by_side(["redisson", "plain"], |layout| {
         let holder = Background::start(&server, &["--layout", layout], layout).started();
-        let once = run(
-            &server,
-            &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
-        );
-        assert_eq!(code(&once), 75, "{once:?}");
-        let started = Instant::now();
-        let timed = run(
-            &server,
-            &["run", "--wait", "2s", "--layout", layout, layout, "--", "true"],
-        );
-        assert_eq!(code(&timed), 75, "{timed:?}");
-        assert!(started.elapsed() >= Duration::from_secs(2));
+        let (wait, started) = (format!("--wait={seconds}s"), Instant::now());
+        assert_busy(&run(&server, &["run", &wait, "--layout", layout, layout, "--", "true"]));
+        assert!(started.elapsed() >= Duration::from_secs(seconds));
         assert_eq!(show(&server, layout)["layout"], layout);
         holder.finish_command();
         assert_eq!(holder.ended().0.code(), Some(0));
-        let after = run(
-            &server,
-            &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
-        );
-        assert_eq!(code(&after), 0, "{after:?}");
+        assert_ran(&try_run(&server, &["--layout", layout], &[layout]));
     });
 }
 
@@ -109,15 +96,15 @@ fn a_signal_is_forwarded_and_the_lock_released() {
 }
 
 #[test(wire)]
-fn a_force_unlock_stops_the_holder() {
+fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &["--lease", "1500ms"], "job").started();
+    let holder = Background::start(&server, &[], "job").started();
     let output = run(&server, &["unlock", "--force", "--json", "--reason", "test", "job"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&report["freed"], &report["state"]), (&true.into(), &"free".into()));
     assert_eq!(report["holders"].as_array().unwrap().len(), 1);
-    // The test never lets the command finish. The next renewal detects the loss and stops it.
+    holder.finish_command();
     let (status, text) = holder.ended();
     assert_eq!(status.code(), Some(79), "{text}");
     let again = run(&server, &["unlock", "--force", "--json", "job"]);
@@ -126,7 +113,22 @@ fn a_force_unlock_stops_the_holder() {
     assert_eq!(code(&run(&server, &["unlock", "job"])), 64, "never without --force");
 }
 
-#[test(wire)]
+#[test(timed = [&["job"][..], &["other", "job"]])]
+fn a_force_unlock_stops_the_holder(names: &[&str]) {
+    let server = RedisServer::start();
+    let holder = Background::start_as(&server, "run", &["--lease", "3s"], names).started();
+    assert_ran(&run(&server, &["unlock", "--force", "job"]));
+    // The test never lets the command finish. The next renewal detects the loss and stops it.
+    let (status, text) = holder.ended();
+    assert_eq!(status.code(), Some(79), "{text}");
+    assert_eq!(
+        show(&server, "other")["state"],
+        "free",
+        "it is released before it expires"
+    );
+}
+
+#[test(timed)]
 fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &["--lease", "1200ms"], "job").started();
@@ -161,32 +163,6 @@ fn a_killed_program_leaves_neither_child_nor_grandchild() {
             Ok(text) => text.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'),
             Err(_) => true,
         });
-    }
-}
-
-#[test(wire)]
-fn an_unreachable_server_is_69_and_bad_usage_64() {
-    let server = RedisServer::start();
-    let address = server.url();
-    server.stop();
-    for words in [
-        vec!["run", "--wait", "0", "job", "--", "true"],
-        vec!["run", "--at-least", "5m", "job", "--", "true"],
-        vec!["show", "job"],
-        vec!["unlock", "--force", "job"],
-    ] {
-        let mut command = lockkeeper(&server);
-        let output = command.env("LOCKKEEPER_URL", &address).args(&words).output().unwrap();
-        assert_eq!(code(&output), 69, "{output:?}");
-    }
-    for words in [
-        vec!["run", "job"],
-        vec!["run", "--lease", "0", "job", "--", "true"],
-        vec!["run", "--as", "fair", "--at-least", "2s", "job", "--", "true"],
-        vec!["run", "--wait", "soon", "job", "--", "true"],
-        vec!["run", "--url", "http://127.0.0.1", "job", "--", "true"],
-    ] {
-        assert_eq!(code(&run(&server, &words)), 64, "{words:?}");
     }
 }
 

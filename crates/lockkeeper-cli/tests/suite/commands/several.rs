@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, code, run, show, side_by_side, until};
+use super::stage::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, until};
 
 const KINDS: [&[&str]; 6] = [
     &["--as", "mutex"],
@@ -12,12 +12,6 @@ const KINDS: [&[&str]; 6] = [
     &["--as", "permit", "--permits", "1"],
     &["--layout", "plain"],
 ];
-
-/// Runs `true` under the locks without waiting, and returns the exit code.
-fn try_run(server: &RedisServer, options: &[&str], names: &[&str]) -> i32 {
-    let words = [&["run", "--wait", "0"], options, names, &["--", "true"]].concat();
-    code(&run(server, &words))
-}
 
 /// Whether a client has subscribed to a channel of the name.
 fn is_awaited(server: &RedisServer, name: &str) -> bool {
@@ -45,8 +39,8 @@ fn several_names_are_taken_together() {
         found["holders"][0]["owner"].clone()
     });
     assert_eq!(owners[0], owners[1]);
-    assert_eq!(try_run(&server, &[], &["a"]), 75);
-    assert_eq!(try_run(&server, &[], &["c", "b"]), 75);
+    assert_busy(&try_run(&server, &[], &["a"]));
+    assert_busy(&try_run(&server, &[], &["c", "b"]));
     assert_eq!(show(&server, "c")["state"], "free");
     let next = Background::start_as(&server, "run", &[], &["a", "c"]);
     holder.finish_command();
@@ -56,78 +50,81 @@ fn several_names_are_taken_together() {
 
     // If one lock is force-unlocked, all count as lost.
     assert_eq!(code(&run(&server, &["unlock", "--force", "c"])), 0);
+    next.finish_command();
     assert_eq!(next.ended().0.code(), Some(79));
     until("the other name to be free", || show(&server, "a")["state"] == "free");
 }
 
-#[test(wire)]
-fn of_every_kind_all_are_held_or_none() {
-    for kind in KINDS {
-        let server = RedisServer::start();
-        let all = ["x", "y", "z"];
-        // If any one name is busy, the others are released before the program exits.
-        for busy in all {
-            let holder = Background::start(&server, against(kind), busy).started();
-            assert_eq!(try_run(&server, kind, &all), 75, "{kind:?} {busy}");
-            for name in all {
-                let is_held = show(&server, name)["state"] == "held";
-                assert_eq!(is_held, name == busy, "{kind:?} {busy}");
-            }
-            holder.finish_command();
-            assert_eq!(holder.ended().0.code(), Some(0));
-        }
-        let holder = Background::start_as(&server, "run", kind, &all).started();
+#[test(wire = KINDS)]
+fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
+    let server = RedisServer::start();
+    let all = ["x", "y", "z"];
+    // If any one name is busy, the others are released before the program exits.
+    for busy in all {
+        let holder = Background::start(&server, against(kind), busy).started();
+        assert_busy(&try_run(&server, kind, &all));
         for name in all {
-            assert_eq!(try_run(&server, against(kind), &[name]), 75, "{kind:?}");
+            let is_held = show(&server, name)["state"] == "held";
+            assert_eq!(is_held, name == busy, "{name}, with {busy} busy");
         }
-        let waiting = Background::start_as(&server, "run", against(kind), &["z", "x"]);
         holder.finish_command();
         assert_eq!(holder.ended().0.code(), Some(0));
-        let waiting = waiting.started();
-        assert_eq!(try_run(&server, kind, &["y"]), 0, "{kind:?}");
-        waiting.finish_command();
-        assert_eq!(waiting.ended().0.code(), Some(0));
-        for name in all {
-            assert_ne!(show(&server, name)["state"], "held", "{kind:?}");
-        }
+    }
+    let holder = Background::start_as(&server, "run", kind, &all).started();
+    for name in all {
+        assert_busy(&try_run(&server, against(kind), &[name]));
+    }
+    let waiting = Background::start_as(&server, "run", against(kind), &["z", "x"]);
+    holder.finish_command();
+    assert_eq!(holder.ended().0.code(), Some(0));
+    let waiting = waiting.started();
+    assert_ran(&try_run(&server, kind, &["y"]));
+    waiting.finish_command();
+    assert_eq!(waiting.ended().0.code(), Some(0));
+    for name in all {
+        assert_ne!(show(&server, name)["state"], "held");
     }
 }
 
-#[test(wire)]
+#[test(timed)]
 fn a_wait_that_ends_holds_none() {
     side_by_side(KINDS, |kind| {
         let server = RedisServer::start();
         let holder = Background::start(&server, against(kind), "y").started();
         let words = [&["run", "--wait", "2s"], kind, &["x", "y", "--", "true"]].concat();
-        let output = run(&server, &words);
-        assert_eq!(code(&output), 75, "{kind:?}: {output:?}");
+        assert_busy(&run(&server, &words));
         assert_ne!(show(&server, "x")["state"], "held", "{kind:?}");
-        // A signal ends the wait as well.
-        let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
-        until("the wait", || is_awaited(&server, "y"));
-        waiting.signal(nix::sys::signal::Signal::SIGTERM);
-        assert!(!waiting.ended().0.success());
-        until("its release", || show(&server, "x")["state"] != "held");
         holder.finish_command();
         assert_eq!(holder.ended().0.code(), Some(0));
     });
 }
 
-#[test(wire)]
-fn callers_in_any_order_never_deadlock() {
-    for kind in KINDS {
-        let server = RedisServer::start();
-        let sets = [["a", "b"], ["b", "c"], ["c", "a"]];
-        let callers: Vec<_> = (0..9)
-            .map(|number| {
-                let caller = Background::start_as(&server, "run", kind, &sets[number % 3]);
-                caller.finish_command();
-                caller
-            })
-            .collect();
-        for caller in callers {
-            assert_eq!(caller.ended().0.code(), Some(0), "{kind:?}");
-        }
+#[test(wire = KINDS)]
+fn a_wait_that_a_signal_ends_holds_none(kind: &[&str]) {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, against(kind), "y").started();
+    let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
+    until("the wait", || is_awaited(&server, "y"));
+    waiting.signal(nix::sys::signal::Signal::SIGTERM);
+    assert!(!waiting.ended().0.success());
+    until("its release", || show(&server, "x")["state"] != "held");
+    holder.finish_command();
+    assert_eq!(holder.ended().0.code(), Some(0));
+}
+
+#[test(stores = KINDS)]
+fn callers_in_any_order_never_deadlock(kind: &[&str]) {
+    let server = RedisServer::start();
+    let sets = [["a", "b"], ["b", "c"], ["c", "a"]];
+    let callers: Vec<_> = (0..9)
+        .map(|number| {
+            let caller = Background::start_as(&server, "run", kind, &sets[number % 3]);
+            caller.finish_command();
+            caller
+        })
+        .collect();
+    for caller in callers {
+        assert_eq!(caller.ended().0.code(), Some(0));
     }
 }
 
@@ -175,9 +172,7 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
     let second = Background::start_as(&server, "run", &["--any"], &names).started();
     assert_eq!(show(&server, "gpu:1")["state"], "held");
 
-    let refused = any("0");
-    let message = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(code(&refused), 75, "{refused:?}");
+    let message = assert_busy(&any("0"));
     assert!(
         message.contains("any of 2 locks, such as \"gpu:0\": held by"),
         "{message}"
@@ -191,19 +186,4 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
     });
     second.finish_command();
     assert_eq!([first, second].map(|holder| holder.ended().0.code()), [Some(0); 2]);
-}
-
-#[test(wire)]
-fn options_that_do_not_suit_several_names_are_bad_usage() {
-    let server = RedisServer::start();
-    for (words, printed) in [
-        (&["--at-least", "5m"][..], "one NAME"),
-        (&["--any", "--as", "fair"], "leave out --as"),
-    ] {
-        let words = [&["run"], words, &["a", "b", "--", "true"]].concat();
-        let output = run(&server, &words);
-        assert_eq!(code(&output), 64, "{output:?}");
-        let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(text.contains(printed), "{text}");
-    }
 }

@@ -2,8 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::kinds::try_run;
-use super::stage::{Background, code, run, show, until};
+use super::stage::{Background, assert_ran, code, run, show, try_run, until};
 
 #[test(wire)]
 fn show_lists_the_participants_of_a_barrier() {
@@ -83,7 +82,7 @@ fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
         (&true.into(), 2)
     );
     assert_eq!(show(&server, "workers")["counts"]["available"], 2);
-    assert_eq!(try_run(&server, &permit, "workers"), 0);
+    assert_ran(&try_run(&server, &permit, &["workers"]));
     drop(holders);
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -108,7 +107,7 @@ fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
 }
 
 /// Redisson 3.52.0 leaves a key behind for up to 20 seconds after each unlock, so there can be thousands.
-#[test(wire)]
+#[test(stores)]
 fn show_skips_the_unlock_latches_of_redisson() {
     let server = RedisServer::start();
     let kinds = ["mutex", "fair", "read", "write", "permit"];

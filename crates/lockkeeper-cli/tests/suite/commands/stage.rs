@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{RedisServer, block_until};
 use serde_json::Value;
 
 pub(crate) fn lockkeeper(server: &RedisServer) -> Command {
@@ -27,6 +27,27 @@ pub(crate) fn code(output: &Output) -> i32 {
         .unwrap_or_else(|| panic!("no exit code: {output:?}"))
 }
 
+/// Runs `true` under the locks without waiting.
+pub(crate) fn try_run(server: &RedisServer, options: &[&str], names: &[&str]) -> Output {
+    run(
+        server,
+        &[&["run", "--wait", "0"], options, names, &["--", "true"]].concat(),
+    )
+}
+
+#[track_caller]
+pub(crate) fn assert_ran(output: &Output) {
+    assert_eq!(code(output), 0, "{output:?}");
+}
+
+/// Checks that a run was refused, and returns its standard error.
+#[track_caller]
+pub(crate) fn assert_busy(output: &Output) -> String {
+    assert_ne!(code(output), 0, "two holders: {output:?}");
+    assert_eq!(code(output), 75, "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
 pub(crate) fn show(server: &RedisServer, name: &str) -> Value {
     let output = run(server, &["show", "--json", name]);
     assert_eq!(code(&output), 0, "{output:?}");
@@ -46,15 +67,9 @@ pub(crate) fn preloadable(server: &RedisServer, name: &str) -> PathBuf {
 }
 
 /// Polls until the condition holds. Panics after 20 seconds.
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(
-            started.elapsed() < Duration::from_secs(20),
-            "timed out waiting for: {what}"
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+#[track_caller]
+pub(crate) fn until(what: &str, condition: impl FnMut() -> bool) {
+    block_until(what, Duration::from_secs(20), condition);
 }
 
 /// Runs cases that mostly wait, each on its own thread.

@@ -1,4 +1,4 @@
-//! `doctor`.
+//! `doctor`. Its trials have time limits of their own, so a slow machine changes its verdict.
 
 use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};
@@ -19,7 +19,7 @@ async fn wait_for_report(url: &str, parts: &[&str]) -> String {
     .await
 }
 
-#[test(multi_thread, wire = Store::ALL)]
+#[test(multi_thread, long = Store::ALL)]
 async fn a_single_member_is_a_warning(store: Store) {
     let url = fresh_url(SessionStore::Consensus(store)).await;
     let report = expect(80, &url, "doctor");
@@ -38,7 +38,7 @@ async fn a_single_member_is_a_warning(store: Store) {
     .await;
 }
 
-#[test(multi_thread, wire = Store::ALL)]
+#[test(multi_thread, timed = [Store::Etcd], long = [Store::ZooKeeper])]
 async fn everything_is_tried_and_nothing_is_left(store: Store) {
     let ensemble = Ensemble::shared(store).await;
     let root = ensemble.fresh_root();
@@ -102,7 +102,7 @@ async fn the_console_is_healthy(url: &str) {
     .await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
     let ensemble = Ensemble::builder(Store::Etcd).option("bcrypt-cost", 4).start().await;
     for line in [
@@ -124,7 +124,7 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
     the_console_is_healthy(&url).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
@@ -139,7 +139,7 @@ async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     the_console_is_healthy(&url).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn an_alarm_of_etcd_is_serious() {
     let ensemble = Ensemble::builder(Store::Etcd)
         .option("quota-backend-bytes", 100_000)

@@ -4,7 +4,7 @@ use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};
 
 use super::*;
-use crate::console::stage::Console;
+use crate::console::stage::{Console, TIMEOUT};
 use crate::console::unlock::{send, unlock_request};
 use crate::console::watching::{next, watching};
 
@@ -16,7 +16,7 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
     };
     let mut watch = watching(&url, &["--json"]);
     let console = Console::at(&url, &[], &[]).await;
-    let holder = holding(&url, "run --lease 6s job").await;
+    let mut holder = holding(&url, "run job").await;
     let (change, lock) = next(&mut watch).await;
     assert!(
         change == "added" && lock["holders"][0]["process"]["pid"] == holder.pid(),
@@ -40,10 +40,11 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
         change = next(&mut watch).await.0;
     }
     assert_eq!(change, "removed");
+    holder.close_input();
     assert_eq!(exit_code(holder).await, Some(79));
 }
 
-#[test(multi_thread, wire = SessionStore::ALL)]
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn the_health_probe_follows_the_server(store: SessionStore) {
     let (url, relay) = relayed_url(store).await;
     let console = Console::at(&url, &[], &[]).await;
@@ -77,7 +78,7 @@ async fn is_shown_and_unlocked(url: &str, holder: &str) {
     assert_eq!(show(url, "job")["state"], "free");
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn etcdctl_is_shown_with_its_lease() {
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let root = ensemble.fresh_root();
@@ -95,7 +96,7 @@ async fn etcdctl_is_shown_with_its_lease() {
     is_shown_and_unlocked(&(ensemble.url() + &root), &format!("(lease {lease:0>16})")).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn the_nodes_of_curator_are_shown_with_session_and_address() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);

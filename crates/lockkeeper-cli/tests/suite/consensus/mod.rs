@@ -1,6 +1,6 @@
 //! The program on the stores with sessions: real etcd, ZooKeeper and PostgreSQL servers.
 
-use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, Store};
+use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, SessionStore, Store};
 use serde_json::Value;
 
 use crate::console::stage::{TIMEOUT, lockkeeper, run, text};
@@ -9,8 +9,6 @@ mod doctor;
 mod inspecting;
 mod postgres;
 mod running;
-
-use lockkeeper_testkit::SessionStore;
 
 /// A URL on the shared server, whose names no other test uses.
 async fn fresh_url(store: SessionStore) -> String {
@@ -30,14 +28,11 @@ async fn relayed_url(store: SessionStore) -> (String, Relay) {
     (url.replace(&server.to_string(), &relay.address().to_string()), relay)
 }
 
-fn with_parameter(url: &str, parameter: &str) -> String {
-    format!("{url}{}{parameter}", if url.contains('?') { '&' } else { '?' })
-}
-
 /// Runs a command line, checks its exit code, and returns all its output.
 #[track_caller]
 fn expect(code: i32, url: &str, line: &str) -> String {
     let output = run(url, &line.split(' ').collect::<Vec<_>>());
+    assert!(code != 75 || !output.status.success(), "two holders: {line}");
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     text(&output.stdout) + &text(&output.stderr)
 }
@@ -56,14 +51,14 @@ fn start(url: &str, line: &str) -> Process {
     let mut command = lockkeeper(url);
     command
         .args(line.split(' '))
-        .args(["--", "sh", "-c", "echo token ${LOCKKEEPER_TOKEN:-0}; cat"]);
+        .args(["--", "sh", "-c", "echo started ${LOCKKEEPER_TOKEN:-0}; cat"]);
     Process::from_command(command).unwrap()
 }
 
 /// Waits until the command has started.
 async fn token(process: &mut Process) -> u64 {
     process
-        .line_starting_with("token ", TIMEOUT)
+        .line_starting_with("started ", TIMEOUT)
         .await
         .unwrap()
         .parse()

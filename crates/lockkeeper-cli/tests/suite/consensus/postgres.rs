@@ -3,8 +3,9 @@
 use lockkeeper_testkit::{PgBouncer, Replication};
 
 use super::*;
+use crate::console::stage::TIMEOUT;
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
     let server = PostgresServer::start().await;
     server.sql("CREATE ROLE app LOGIN").await;
@@ -33,7 +34,7 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
     }
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_password_is_used_but_neither_printed_nor_inherited() {
     let rules = "host all all 127.0.0.1/32 scram-sha-256";
     let server = PostgresServer::builder().access_rules(rules).start().await;
@@ -56,7 +57,7 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
     }
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
     let server = PostgresServer::builder().setting("fsync", "on").start().await;
     let report: Value = serde_json::from_str(&expect(0, &server.url(), "doctor --json")).unwrap();
@@ -79,7 +80,7 @@ async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
     expect(0, &url, "run job -- true");
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
     let url = PgBouncer::shared().await.fresh_url();
     let mut holder = start(&url, "run job");
@@ -88,6 +89,6 @@ async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
     let is_waiting = async || show(&url, "job")["waiters"].is_array();
     lockkeeper_testkit::wait_until("the second command waits", TIMEOUT, is_waiting).await;
     holder.close_input();
-    assert!(token(&mut waiter).await > first);
+    assert!(token(&mut waiter).await > first, "the token fell");
     assert_contains(&text(&run(&url, &["doctor"]).stdout), "[pooler]");
 }

@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use lockkeeper::Keeper;
-use lockkeeper_testkit::wait_until;
+use lockkeeper_testkit::{wait_until, with_parameters};
 
 use super::*;
-use crate::console::stage::Console;
+use crate::console::stage::{Console, TIMEOUT};
 use crate::console::watching::{next, watching};
 
 #[test(multi_thread, wire = SessionStore::ALL)]
@@ -34,7 +34,7 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
     assert_contains(&expect(64, &url, "run --layout plain job -- true"), "Redis");
 }
 
-#[test(multi_thread, wire = SessionStore::ALL)]
+#[test(multi_thread, stores = SessionStore::ALL)]
 async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) {
     let url = fresh_url(store).await;
     let _writer = holding(&url, "run --as write prices").await;
@@ -50,10 +50,10 @@ async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) 
     assert_eq!(exit_code(reader).await, Some(0));
 }
 
-#[test(multi_thread, wire = SessionStore::ALL)]
+#[test(multi_thread, timed = [Store::Etcd], long = [Store::ZooKeeper.into(), SessionStore::Postgres])]
 async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     let url = fresh_url(store).await;
-    let mut lasting = holding(&with_parameter(&url, "session-timeout=10m"), "run --lease 3s lasting").await;
+    let mut lasting = holding(&with_parameters(&url, "session-timeout=10m"), "run --lease 3s lasting").await;
     lasting.kill().unwrap();
     let mut leader = start(&url, "elect --lease 4s --candidate first chief");
     let term = token(&mut leader).await;
@@ -70,14 +70,14 @@ async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
 
     leader.kill().unwrap();
     let killed = Instant::now();
-    assert!(token(&mut standby).await > term);
+    assert!(token(&mut standby).await > term, "the token fell");
     assert!(killed.elapsed().as_secs() < 20, "the default session timeout was used");
     assert_eq!(show(&url, "lasting")["state"], "held", "the URL overrides the lease");
     standby.close_input();
     assert_eq!(exit_code(standby).await, Some(0));
 }
 
-#[test(multi_thread, wire = SessionStore::ALL)]
+#[test(multi_thread, timed = [SessionStore::Postgres], long = Store::ALL)]
 async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore) {
     let (url, relay) = relayed_url(store).await;
     let holder = holding(&url, "run --lease 3s job").await;
@@ -86,10 +86,15 @@ async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore)
 }
 
 #[test(multi_thread, wire = SessionStore::ALL)]
-async fn a_period_counts_if_the_command_started_however_it_ends(store: SessionStore) {
+async fn a_period_does_not_count_if_the_command_cannot_start(store: SessionStore) {
     let url = fresh_url(store).await;
     expect(127, &url, "run --at-least 1h job -- no-such-command-anywhere");
     assert_eq!(show(&url, "job")["state"], "free");
+}
+
+#[test(multi_thread, long = SessionStore::ALL)]
+async fn a_killed_job_keeps_its_period(store: SessionStore) {
+    let url = fresh_url(store).await;
     let mut job = holding(&url, "run --at-least 1h --lease 4s job").await;
     job.kill().unwrap();
     let has_ended = async || show(&url, "job")["state"] != "held";
@@ -97,7 +102,7 @@ async fn a_period_counts_if_the_command_started_however_it_ends(store: SessionSt
     expect(75, &url, "run --at-least 1h job -- true");
 }
 
-#[test(multi_thread, wire = SessionStore::ALL)]
+#[test(multi_thread, stores = [SessionStore::Postgres], long = Store::ALL)]
 async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: SessionStore) {
     let SessionStore::Consensus(store) = store else {
         let server = PostgresServer::start().await;
@@ -115,7 +120,7 @@ async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: SessionStore) 
 
 /// `verdict` is the doctor's exit code for the test server, which is alone or does not sync.
 async fn ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize) {
-    let url = with_parameter(url, "session-timeout=10m");
+    let url = with_parameters(url, "session-timeout=10m");
     let job = "run --at-least 1h job -- true";
     for line in [
         job,

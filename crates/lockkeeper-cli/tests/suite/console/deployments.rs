@@ -123,7 +123,7 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
     assert!(listed(url, &["order:*"]).is_empty());
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn sentinel_before_and_after_a_failover() {
     let group = ReplicatedGroup::start().await;
     let url = group.url();
@@ -153,7 +153,7 @@ async fn sentinel_before_and_after_a_failover() {
     assert!(listed(&url, &["order:after"]).is_empty());
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn the_masters_of_a_cluster() {
     let cluster = RedisCluster::start(3, false).await;
     let masters: Vec<_> = cluster.nodes().collect();
@@ -161,7 +161,7 @@ async fn the_masters_of_a_cluster() {
     is_seen_and_freed(&cluster.url(), at, &masters).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_quorum_whole_and_without_one_of_its_masters() {
     let (masters, url) = independent_masters(3);
     let places: Vec<_> = masters.iter().collect();
@@ -172,7 +172,7 @@ async fn a_quorum_whole_and_without_one_of_its_masters() {
 
 /// Another client wrote an object that a quorum does not support. The console lists it, and explains why it cannot
 /// unlock it.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn an_object_unsupported_on_a_quorum_is_refused_with_the_reason() {
     let (masters, url) = independent_masters(3);
     for master in &masters {

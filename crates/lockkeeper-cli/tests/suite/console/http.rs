@@ -159,7 +159,7 @@ async fn the_password_protects_every_path() {
 }
 
 /// Accepted options lead to the next check, which refuses the short token. So nothing ever listens.
-#[test(wire)]
+#[test]
 fn a_public_address_requires_a_password_and_tls() {
     let nowhere = "redis://127.0.0.1:1";
     let started = |words: &[&str], password: Option<&str>| {

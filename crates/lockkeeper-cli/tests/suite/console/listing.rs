@@ -102,6 +102,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
     for part in [JAVA_SHOWN, "(2 holds)", "8f0c5b1e…:43", "1 acquired", "6 in total"] {
         assert!(table.contains(part), "{part} in {table}");
     }
+    // untimed: the range grows with the elapsed time
     let mut seconds_left = 600 - started.elapsed().as_secs()..=600;
     assert!(
         seconds_left.any(|left| table.contains(&format!(" {left} s"))),
@@ -124,7 +125,7 @@ async fn a_name_cannot_draw_on_the_terminal() {
     );
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn every_master_of_a_cluster_is_listed() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.expect("a cluster");

@@ -39,6 +39,7 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     let patterns = ["*", "order:*", "queue", "\\\"", "queue"].map(|pattern| ["--metrics-pattern", pattern]);
     let options = [patterns.as_flattened(), &["--limit", "3", "--every", "1h"]].concat();
     let console = Console::at(&proxy.url(), &options, &[]).await;
+    // untimed: the range grows with the elapsed time
     let least = after_grant.elapsed().as_secs_f64();
     let text = console.request("GET", "/metrics", &[], None).body;
     for (name, pattern, expected) in [
@@ -52,6 +53,7 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
         assert_eq!(gauge(&text, name, pattern), Some(expected), "{name}: {text}");
     }
     let age = gauge(&text, "oldest_hold_seconds", "order:*").expect("an age");
+    // untimed: the range grows with the elapsed time
     let most = before_grant.elapsed().as_secs_f64();
     assert!((least - 0.005..most + 0.005).contains(&age), "{text}");
 

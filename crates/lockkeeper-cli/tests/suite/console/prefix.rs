@@ -103,20 +103,20 @@ async fn the_printed_rule_works_on_one_server() {
     the_printed_rule_works(&server.url_for_db(1), "prefix={shop}:&quarantine=1m", &[&server]).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_printed_rule_works_on_a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
     the_printed_rule_works(&cluster.url(), "prefix=shop:", &Vec::from_iter(cluster.nodes())).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_printed_rule_works_behind_sentinels() {
     let group = ReplicatedGroup::start().await;
     let url = with_parameters(&group.url(), "replicas=1");
     the_printed_rule_works(&url, "prefix=shop:", &Vec::from_iter(group.nodes())).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_printed_rule_works_on_a_quorum() {
     let servers = [(); 3].map(|()| RedisServer::start());
     let hosts = servers.each_ref().map(|server| server.address().to_string());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use lockkeeper_testkit::{Process, RedisServer};
 use redis::cmd;
@@ -47,8 +47,8 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 pub(crate) async fn write_redisson_objects(server: &RedisServer) {
     let other = JAVA.replace(":42", ":43");
     let reader = format!("{{prices}}:{JAVA}:rwlock_timeout:1");
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock");
-    let in_ten_minutes = (now.as_millis() + 600_000).to_string();
+    let (seconds, _): (u64, u64) = server.query(&cmd("TIME")).await;
+    let in_ten_minutes = ((seconds + 600) * 1_000).to_string();
     for words in [
         &["HSET", "order:1", JAVA, "2"][..],
         &["PEXPIRE", "order:1", "600000"],

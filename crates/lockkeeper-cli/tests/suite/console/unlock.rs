@@ -58,7 +58,7 @@ pub(crate) fn records(console: &Console) -> Vec<Value> {
 #[test(wire, multi_thread)]
 async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     let server = RedisServer::start();
-    let mut victim = holder(&server, &["--lease", "3s"], "job").await;
+    let mut victim = holder(&server, &[], "job").await;
     let console = Console::start(&server, &[]).await;
     let page = console.open();
     let unlock_request = unlock_request(&console, "job").await;
@@ -66,8 +66,9 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(response.json()["freed"], true);
     assert!(!exists(&server, "job").await);
+    victim.close_input();
     let ended = victim.wait(TIMEOUT).await.expect("the holder notices the loss");
-    assert_eq!(ended.code(), Some(79), "the holder stops its command");
+    assert_eq!(ended.code(), Some(79));
     let [record] = &records(&console)[..] else {
         panic!("{}", console.errors())
     };

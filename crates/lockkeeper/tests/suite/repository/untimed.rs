@@ -13,7 +13,7 @@ use super::items::{Item, is_word, items, resolve, sources};
 const PROGRAMS: [&str; 7] = [
     "crates/lockkeeper/src",
     "crates/lockkeeper/tests",
-    "crates/lockkeeper-cli/tests/suite",
+    "crates/lockkeeper-cli/tests",
     "dev/testkit/tests",
     "examples/flash-sale/tests",
     "examples/integrations/tests",
