@@ -2,12 +2,10 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::io;
 use std::path::PathBuf;
 
+#[cfg(doc)]
 use super::RedisServer;
-use super::launch;
-use super::launch::supports_tls;
 use crate::certificates::{Authority, Identity};
 
 /// Environment variable that names the server program.
@@ -82,14 +80,6 @@ impl ServerBuilder {
             .config("tls-replication", "yes")
     }
 
-    /// Whether the server was built with TLS.
-    ///
-    /// See [`is_available`](crate::skip::is_available) for what happens if not.
-    #[must_use]
-    pub fn can_speak_tls(&self) -> bool {
-        crate::skip::is_available("a Redis server with TLS", supports_tls(&self.binary))
-    }
-
     /// Adds a user with ACL rules: `user("bob", "on >secret ~lock:* +@all")`.
     pub fn user(self, name: &str, rules: &str) -> Self {
         self.config("user", &format!("{name} {rules}"))
@@ -110,28 +100,5 @@ impl ServerBuilder {
     pub fn argument(mut self, argument: impl Into<OsString>) -> Self {
         self.arguments.push(argument.into());
         self
-    }
-
-    /// Starts the server and blocks until it answers, usually about 20 ms.
-    ///
-    /// # Panics
-    ///
-    /// If it does not start; the message carries the server's log.
-    #[must_use]
-    #[track_caller]
-    pub fn start(self) -> RedisServer {
-        match self.try_start() {
-            Ok(server) => server,
-            Err(error) => panic!("{error}"),
-        }
-    }
-
-    /// As [`start`](Self::start), for callers that report the failure themselves.
-    ///
-    /// # Errors
-    ///
-    /// If the program is missing, rejects its options, or does not answer in time. The message includes its log.
-    pub fn try_start(self) -> io::Result<RedisServer> {
-        launch::first_start(self)
     }
 }

@@ -40,7 +40,40 @@ impl From<io::Error> for Failure {
     }
 }
 
-pub(super) fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
+impl ServerBuilder {
+    /// Whether the server was built with TLS.
+    ///
+    /// See [`is_available`](crate::skip::is_available) for what happens if not.
+    #[must_use]
+    pub fn can_speak_tls(&self) -> bool {
+        crate::skip::is_available("a Redis server with TLS", supports_tls(&self.binary))
+    }
+
+    /// Starts the server and blocks until it answers, usually about 20 ms.
+    ///
+    /// # Panics
+    ///
+    /// If it does not start; the message carries the server's log.
+    #[must_use]
+    #[track_caller]
+    pub fn start(self) -> RedisServer {
+        match self.try_start() {
+            Ok(server) => server,
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    /// As [`start`](Self::start), for callers that report the failure themselves.
+    ///
+    /// # Errors
+    ///
+    /// If the program is missing, rejects its options, or does not answer in time. The message includes its log.
+    pub fn try_start(self) -> io::Result<RedisServer> {
+        first_start(self)
+    }
+}
+
+fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
     crate::lanes::before_a_server_starts(|| true);
     let version = ServerVersion::of_binary(&builder.binary).map_err(|error| missing(&builder.binary, error))?;
     let folder = tempfile::Builder::new()
@@ -163,7 +196,7 @@ fn write_configuration(
 }
 
 /// Detects TLS support from which of two options the server rejects. The server never starts.
-pub(super) fn supports_tls(binary: &Path) -> bool {
+fn supports_tls(binary: &Path) -> bool {
     Command::new(binary)
         .args(["--tls-port", "0", "--port", "none"])
         .stdin(Stdio::null())
