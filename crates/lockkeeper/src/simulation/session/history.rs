@@ -102,7 +102,10 @@ impl NameHistory {
 
     /// Brings back the entries that were removed after `flushed`. Returns whether there were any.
     pub(super) fn restore_after(&mut self, flushed: u64) -> bool {
-        let lost = self.entries.iter_mut().filter(|stored| stored.removed > Some(flushed));
-        lost.map(|stored| stored.removed = None).count() > 0
+        let mut has_restored = false;
+        for stored in &mut self.entries {
+            has_restored |= stored.removed.take_if(|removed| *removed > flushed).is_some();
+        }
+        has_restored
     }
 }

@@ -102,3 +102,15 @@ async fn records_expire_in_virtual_time(flavour: Flavour) {
     sleep(secs(2)).await;
     assert_eq!(site.model.record("b"), None);
 }
+
+#[test(paused)]
+async fn a_holder_does_not_believe_a_deposed_primary_that_lacks_its_entry() {
+    let site = Site::on(Postgres);
+    let process = site.process().await;
+    site.model.depose();
+    let held = process.mutex("a").lock().await.unwrap();
+    sleep(secs(2)).await;
+    let reads = process.link.calls(&Matcher::kind(CallKind::Read));
+    assert_eq!(Vec::from_iter(reads.iter().map(|read| &read.detail)), ["", "durable"]);
+    assert_eq!((held.state(), site.roles("a")), (HoldState::Held, vec!["mutex"]));
+}
