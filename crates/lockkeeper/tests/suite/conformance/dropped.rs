@@ -140,6 +140,10 @@ fn calls() -> Vec<(&'static str, Make)> {
     ]
 }
 
+fn names() -> impl Iterator<Item = &'static str> {
+    calls().into_iter().map(|(name, _)| name)
+}
+
 /// Acquires every object, waiting if necessary.
 async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
     let taken = async {
@@ -175,48 +179,47 @@ async fn give_back(counter: &CountingSemaphore, what: &str, ended: bool) {
     }
 }
 
-async fn drop_everywhere(keeper: &Keeper, other: &Keeper) {
+async fn drop_everywhere(keeper: &Keeper, other: &Keeper, what: &str) {
     keeper.semaphore("permits").try_set_permits(3).await.unwrap();
     let counter = other.counting_semaphore("counter");
     counter.try_set_permits(3).await.unwrap();
-    for (what, make) in calls() {
-        for (polls, pause) in PAUSES.into_iter().enumerate() {
-            // First on a free object. Then on one that is released just before or after the drop.
-            let ended = poll_and_drop(make(keeper), polls).await;
-            give_back(&counter, what, ended).await;
-            let held = take_all(other).await;
-            let call = spawn(poll_and_drop(make(keeper), polls));
-            // untimed: the pause only varies the order of the release and the drop, and every order must pass.
-            tokio::time::sleep(Duration::from_micros(pause)).await;
-            drop(held);
-            let ended = tokio::time::timeout(SOON, call)
-                .await
-                .unwrap_or_else(|_| panic!("{what} after {polls} polls still waits"))
-                .unwrap();
-            give_back(&counter, what, ended).await;
-            // In-flight requests must not leave anything held.
-            drop(take_all(other).await);
-            wait_until(
-                &format!("three permits after {polls} polls of {what}"),
-                SOON,
-                async || match counter.available_permits().await.unwrap() {
-                    3 => Ok(()),
-                    counted => Err(counted),
-                },
-            )
-            .await;
-        }
+    let (_, make) = calls().into_iter().find(|(name, _)| *name == what).unwrap();
+    for (polls, pause) in PAUSES.into_iter().enumerate() {
+        // First on a free object. Then on one that is released just before or after the drop.
+        let ended = poll_and_drop(make(keeper), polls).await;
+        give_back(&counter, what, ended).await;
+        let held = take_all(other).await;
+        let call = spawn(poll_and_drop(make(keeper), polls));
+        // untimed: the pause only varies the order of the release and the drop, and every order must pass.
+        tokio::time::sleep(Duration::from_micros(pause)).await;
+        drop(held);
+        let ended = tokio::time::timeout(SOON, call)
+            .await
+            .unwrap_or_else(|_| panic!("{what} after {polls} polls still waits"))
+            .unwrap();
+        give_back(&counter, what, ended).await;
+        // In-flight requests must not leave anything held.
+        drop(take_all(other).await);
+        wait_until(
+            &format!("three permits after {polls} polls of {what}"),
+            SOON,
+            async || match counter.available_permits().await.unwrap() {
+                3 => Ok(()),
+                counted => Err(counted),
+            },
+        )
+        .await;
     }
 }
 
-#[test(wire, multi_thread)]
-async fn nothing_stays_taken_on_redis() {
+#[test(multi_thread, wire = names())]
+async fn nothing_stays_taken_on_redis(what: &'static str) {
     let server = RedisServer::start();
     let (keeper, other) = (
         Keeper::connect(&server.url()).await.unwrap(),
         Keeper::connect(&server.url()).await.unwrap(),
     );
-    drop_everywhere(&keeper, &other).await;
+    drop_everywhere(&keeper, &other, what).await;
     let report = (keeper.close().await, other.close().await);
     assert!(
         report.0.unconfirmed.is_empty() && report.1.unconfirmed.is_empty(),
@@ -230,9 +233,9 @@ async fn nothing_stays_taken_on_redis() {
     }
 }
 
-#[test(multi_thread)]
-async fn nothing_stays_taken_on_the_embedded_engine() {
+#[test(multi_thread, model = names())]
+async fn nothing_stays_taken_on_the_embedded_engine(what: &'static str) {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    drop_everywhere(&keeper, &other).await;
+    drop_everywhere(&keeper, &other, what).await;
 }
