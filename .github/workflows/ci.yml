@@ -4,12 +4,14 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 defaults:
@@ -19,13 +21,16 @@ defaults:
 jobs:
   all-checks:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: ${{ github.event_name == 'schedule' && 150 || 60 }}
     # As root on Debian, the script installs its own servers, browser and peers.
     # The Rust version is fixed, so that new lints do not fail an unrelated change.
     container:
       image: rust:1.95-bookworm
       # The tests wait for killed processes to disappear, so orphans must be reaped.
       options: --init --shm-size 1g
+    env:
+      # Apart from the servers, which the cache for Rust would delete.
+      CARGO_TARGET_DIR: target/cargo
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
@@ -36,7 +41,20 @@ jobs:
         with:
           go-version: stable
           cache: false
-      - run: .ci/run
+      # The built dependencies.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          workspaces: . -> target/cargo
+      # The servers, and the downloads for the peers.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            target/stores
+            target/servers
+            ~/.m2
+            ~/go/pkg/mod
+          key: servers-${{ hashFiles('.ci/stores', '.ci/servers', '.ci/zookeeper.xml', '**/pom.xml', '**/go.sum') }}
+      - run: .ci/run ${{ github.event_name == 'schedule' && '--nightly' || '' }}
 
   oldest-rust:
     runs-on: ubuntu-latest
@@ -58,6 +76,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
       - run: .ci/package
       - if: runner.os != 'Windows'
         run: cargo package --locked -p lockkeeper -p lockkeeper-cli

@@ -120,7 +120,7 @@ async fn tls_verifies_the_name_at_every_address_of_a_store() {
 }
 
 /// An attempt from an outage may never get a reply. Waiting for its limit would cost a short session its holds.
-#[test(stores)]
+#[test(timed)]
 async fn a_short_session_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let (lost, healed) = (ensemble.relay(0), ensemble.relay(0));

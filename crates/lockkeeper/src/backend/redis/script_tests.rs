@@ -141,7 +141,7 @@ fn words(command: &Cmd) -> Vec<String> {
         .collect()
 }
 
-#[test(wire)]
+#[test]
 fn every_header_has_name_reply_and_cost() {
     for script in all() {
         let header: Vec<_> = script
@@ -166,7 +166,7 @@ fn every_header_has_name_reply_and_cost() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn what_is_used_is_declared_and_what_is_declared_is_used() {
     for script in all() {
         for table in ["KEYS", "ARGV"] {
@@ -182,7 +182,7 @@ fn what_is_used_is_declared_and_what_is_declared_is_used() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn what_is_sent_is_what_is_declared() {
     let mut called = BTreeSet::new();
     for (script, command, batch) in calls() {
@@ -207,7 +207,7 @@ fn what_is_sent_is_what_is_declared() {
     assert_eq!(called, all, "every script is called by something");
 }
 
-#[test(wire)]
+#[test]
 fn no_key_is_built_inside_a_script() {
     for script in all() {
         for line in code(script) {
@@ -238,7 +238,7 @@ fn no_key_is_built_inside_a_script() {
     }
 }
 
-#[test(wire)]
+#[test]
 fn hashes_are_those_of_the_text() {
     let hashes: BTreeSet<_> = all().iter().map(|script| script.variant(false).1.to_owned()).collect();
     assert_eq!(hashes.len(), all().len());
@@ -250,7 +250,7 @@ fn hashes_are_those_of_the_text() {
 }
 
 /// A quoted placeholder is valid Lua, so the script would fail only when it runs, perhaps after a write.
-#[test(wire)]
+#[test]
 fn every_constant_is_filled_in() {
     for script in all() {
         assert!(!script.variant(false).0.contains("${"), "{}", script.name());

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use tokio::runtime::Handle;
 
+use super::stopped_timers::StoppedTimers;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::recipes::calls_of;
 use crate::backend::redis::{RedisConfig, RedisEngine};
@@ -44,6 +45,7 @@ impl FairQueueStage {
 
     /// The allowed error of a time: as long as the test has run.
     fn tolerance(&self) -> u64 {
+        // untimed: a stall widens the tolerance, so it bounds nothing.
         u64::try_from(self.begun.elapsed().as_millis()).unwrap() + ROUNDING
     }
 
@@ -91,6 +93,7 @@ impl FairQueueStage {
             }
         })
         .await;
+        // untimed: at least this time must pass, and more does no harm.
         tokio::time::sleep(Duration::from_millis(ROUNDING)).await;
     }
 
@@ -374,10 +377,10 @@ async fn a_turn_takes_few_commands_however_many_wait() {
         stats.retain(|name, _| in_scripts.contains(name));
         (requests, stats.values().map(|one| one.calls).sum::<u64>())
     };
-    // A slow request is hedged, and its repeat has commands of its own.
+    let _timers = StoppedTimers::new();
     let assert_within = |before: (u64, u64), after: (u64, u64), requests, commands| {
-        let repeats = after.0 - before.0 - requests;
-        assert!(repeats > 0 || after.1 - before.1 <= commands, "{before:?} {after:?}");
+        assert_eq!(after.0 - before.0, requests);
+        assert!(after.1 - before.1 <= commands, "{before:?} {after:?}");
     };
     let before = counts().await;
     queue.release(100).await;

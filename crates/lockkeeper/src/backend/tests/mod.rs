@@ -2,3 +2,4 @@
 
 mod differential;
 mod fair;
+pub(super) mod stopped_timers;

@@ -13,6 +13,7 @@ pub(super) struct Item {
     pub(super) attribute: String,
     /// The words of the `use` declarations in its file.
     imports: Rc<[String]>,
+    has_glob_import: bool,
     pub(super) first_line: usize,
     pub(super) lines: Vec<String>,
 }
@@ -47,9 +48,14 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
         inline.unwrap_or(lines.len())
     };
     let declarations = text.split("use ").filter_map(|rest| rest.split_once(';'));
-    let own = declarations.filter(|(path, _)| path.starts_with("crate::") || path.starts_with("super::"));
+    let own = declarations.filter(|(path, _)| {
+        ["crate::", "self::", "super::"]
+            .iter()
+            .any(|root| path.starts_with(root))
+    });
     let imports: Rc<[String]> =
         (own.flat_map(|(path, _)| path.split(|one| !is_word(one)).map(str::to_owned))).collect();
+    let has_glob_import = text.contains("use super::*;");
     let (mut found, mut attribute) = (Vec::new(), String::new());
     while let Some(line) = lines.get(index) {
         let code = line.trim_start();
@@ -78,6 +84,7 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
             name: name.chars().take_while(|one| is_word(*one)).collect(),
             attribute: std::mem::take(&mut attribute),
             imports: Rc::clone(&imports),
+            has_glob_import,
             first_line: index + 1,
             lines: body.iter().map(|line| (*line).to_owned()).collect(),
         });
@@ -95,7 +102,8 @@ pub(super) fn resolve<'a>(name: &str, is_method: bool, user: &Item, all: &'a [It
         let is_shared = if is_method {
             path.contains("fixture") || path.ends_with("stage.rs") || path.ends_with("tests/mod.rs")
         } else {
-            (item.lines[0].contains("pub") || path.ends_with("mod.rs")) && user.imports.iter().any(|word| word == name)
+            (item.lines[0].contains("pub") || path.ends_with("mod.rs"))
+                && (user.imports.iter().any(|word| word == name) || user.has_glob_import && path.ends_with("mod.rs"))
         };
         let is_alike = item.lines.iter().any(|line| line.contains("self")) == is_method;
         item.file == user.file || is_shared && is_alike

@@ -167,6 +167,7 @@ async fn a_frozen_server_grants_nothing_to_a_member_that_gave_up() {
             .await;
         assert_eq!(result.unwrap_err().effect, Effect::Possible);
         let use_by = std::time::UNIX_EPOCH + Duration::from_micros(hasty.requests.open_until());
+        // untimed: waits until a time has passed, which a stall only helps.
         wait_until("the use-by time", PATIENCE, async || use_by.elapsed().is_ok()).await;
         stage.server.thaw();
     };

@@ -53,7 +53,7 @@ fn is_unconfirmed(outcome: &Result<Acquired, StepError>) -> bool {
 
 /// `WAIT` covers only the writes of its own connection. A retry on another connection writes nothing new, so its
 /// `WAIT` must not count as a confirmation.
-#[test(wire)]
+#[test(timed)]
 async fn a_repeat_on_another_connection_is_no_confirmation() {
     for layout in BOTH {
         let stage = Replicated::new().await;

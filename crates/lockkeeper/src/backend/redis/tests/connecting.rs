@@ -38,7 +38,7 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
     );
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
     let keeper = Keeper::start();
     // The kernel accepts the connection, but no reply follows.

@@ -1,11 +1,9 @@
 //! Which connection a call uses, depending on the caller's runtime.
 
+use lockkeeper_testkit::wait_until;
 use std::sync::mpsc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
-use std::time::Instant;
-
-use lockkeeper_testkit::wait_until;
 
 use super::*;
 
@@ -42,10 +40,11 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
         stage.release(&target, &owner).await.unwrap();
     }
     ours_become(&stage, 2).await;
-    let (before, began) = (stage.engine.round_trips(), Instant::now());
-    stage.granted(&asking(&target, &owner)).await;
-    stage.release(&target, &owner).await.unwrap();
-    stage.assert_requests(before, began, 2);
+    let cycle = async {
+        stage.granted(&asking(&target, &owner)).await;
+        stage.release(&target, &owner).await.unwrap();
+    };
+    assert_eq!(stage.counting(cycle).await.1, 2);
     stage.engine.perform(Lane::Background, step("b"), LIMIT).await.unwrap();
     ours_become(&stage, 2).await;
 }

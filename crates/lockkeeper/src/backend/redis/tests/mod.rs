@@ -27,6 +27,7 @@ use redis::FromRedisValue;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{RedisConfig, RedisEngine};
+use crate::backend::tests::stopped_timers::StoppedTimers;
 use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -107,12 +108,10 @@ impl Stage {
         self.server.query(&command).await
     }
 
-    /// Checks the requests since `began`, when their count was `before`. A slow reply is hedged, which adds some.
-    #[track_caller]
-    fn assert_requests(&self, before: u64, began: std::time::Instant, wanted: u64) {
-        let made = self.engine.round_trips() - before;
-        let was_slow = began.elapsed() >= crate::engine::NO_REPLY_AFTER;
-        assert!(made == wanted || (was_slow && made > wanted), "{made}, not {wanted}");
+    /// Runs `steps`, and returns their result and the number of their requests.
+    async fn counting<T>(&self, steps: impl Future<Output = T>) -> (T, u64) {
+        let (_timers, before) = (StoppedTimers::new(), self.engine.round_trips());
+        (steps.await, self.engine.round_trips() - before)
     }
 
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {

@@ -180,7 +180,7 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
     })
 }
 
-#[test(wire)]
+#[test(long)]
 async fn no_planted_key_makes_a_script_run_long() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;

@@ -11,7 +11,7 @@ async fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens() {
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         let short = Acquire {
-            lease: 5000,
+            lease: 20_000,
             ..asking(&target, &owner)
         };
         stage.granted(&short).await;
@@ -112,14 +112,8 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     // Each layout needs three calls, for 125 short and 100 long leases, after one probe. Each call may also need a
     // script load and a retry.
     assert!(stage.engine.round_trips() - before <= 7 * 3);
-    // A slow reply is hedged, which takes more requests.
-    wait_until("a renewal in six requests", PATIENCE, async || {
-        let before = stage.engine.round_trips();
-        stage.renew(entries.clone()).await.unwrap();
-        let requests = stage.engine.round_trips() - before;
-        if requests == 6 { Ok(()) } else { Err(requests) }
-    })
-    .await;
+    let (renewed, requests) = stage.counting(stage.renew(entries.clone())).await;
+    assert_eq!((renewed.unwrap().len(), requests), (entries.len(), 6));
     for entry in &entries {
         assert_eq!(entry.requests.open_until(), 0);
     }
@@ -162,7 +156,7 @@ async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
     let both = [(&mutex, owner()), (&writer, owner().writing())];
     for (target, owner) in &both {
         let short = Acquire {
-            lease: 5000,
+            lease: 20_000,
             ..asking(target, owner)
         };
         stage.granted(&short).await;
@@ -176,6 +170,6 @@ async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
     );
     for (target, _) in &both {
         let left = stage.ask::<i64>(&["PTTL", target.name.as_str()]).await;
-        assert!((1..=5000).contains(&left), "nothing was lengthened: {left}");
+        assert!((1..=20_000).contains(&left), "nothing was lengthened: {left}");
     }
 }

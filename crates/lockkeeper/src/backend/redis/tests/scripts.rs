@@ -1,7 +1,5 @@
 //! Script hashes, and servers that lack the scripts.
 
-use std::time::Instant;
-
 use super::*;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
@@ -23,10 +21,9 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         let forget = || stage.ask::<()>(&["SCRIPT", "FLUSH"]);
         forget().await;
-        let (before, began) = (stage.engine.round_trips(), Instant::now());
         let acquire = asking(&target, &owner);
-        let first = stage.granted(&acquire).await;
-        stage.assert_requests(before, began, 3 + stage.connections_made(layout));
+        let (first, requests) = stage.counting(stage.granted(&acquire)).await;
+        assert_eq!(requests, 3 + stage.connections_made(layout));
         assert_eq!(acquire.requests.open_until(), 0);
         forget().await;
         assert_eq!(stage.granted(&asking(&target, &owner)).await, first);

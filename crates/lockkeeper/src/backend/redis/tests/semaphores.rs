@@ -202,7 +202,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
 
 /// The test vector for Redisson's expirable semaphore. Redisson publishes the number of released permits, and we
 /// publish the number available.
-#[test(wire)]
+#[test(timed)]
 async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let stage = Stage::new().await;
     let mut messages_seen = Subscriber::new(&stage).await;
@@ -321,7 +321,7 @@ async fn any_next_step_reclaims_expired_permits() {
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10", "never twice");
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn renewal_moves_ends_on_and_takes_nothing_again() {
     let stage = Stage::new().await;
     let target = of(&SEMAPHORE, "s");

@@ -76,7 +76,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
     }
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn probes_are_sent_only_while_a_caller_waits() {
     let stage = Stage::on(RedisServer::start(), |config| {
         config.with_heartbeat(Duration::from_millis(20))
@@ -97,7 +97,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
 }
 
 /// The connection is half-open: it discards all traffic and is never closed.
-#[test(wire)]
+#[test(timed)]
 async fn a_half_dead_link_is_noticed_and_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());

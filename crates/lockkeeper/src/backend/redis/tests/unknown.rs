@@ -17,7 +17,7 @@ async fn acquire_within(stage: &Stage, acquire: &Acquire, limit: Duration) -> Re
 }
 
 /// The caller gives up on a frozen server. The request must have no effect when the server resumes.
-#[test(wire)]
+#[test(timed)]
 async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -113,7 +113,7 @@ async fn a_repeated_request_changes_nothing() {
     }
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
@@ -166,7 +166,7 @@ async fn many_callers_share_one_attempt_to_connect() {
 }
 
 /// The driver alone would use a black-holed connection for ever.
-#[test(wire)]
+#[test(timed)]
 async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -191,7 +191,7 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     assert!((1..=2).contains(&unanswered), "{unanswered}");
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn the_limit_covers_connecting_too() {
     let stage = Stage::new().await;
     stage.server.freeze();
@@ -219,6 +219,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
     for round in 0..200_u64 {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
         let call = stage.engine.perform(Lane::Foreground, impatient.clone().into(), LIMIT);
+        // untimed: the call may be dropped at any point, or not at all.
         let dropped = tokio::time::timeout(Duration::from_micros(round * 3), call)
             .await
             .is_err();

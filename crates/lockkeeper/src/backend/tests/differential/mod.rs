@@ -10,21 +10,19 @@ mod walk;
 
 use std::fmt::Debug;
 use std::str::FromStr;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use lockkeeper_testkit::{Need, RedisServer, needs, real_time};
 
 use self::moves::Moves;
 use self::tally::Tally;
 use self::walk::{Disagreement, PATIENCE, Walk};
+use super::stopped_timers::StoppedTimers;
 use crate::engine::{
     Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, Operation, READER,
     Release, SEMAPHORE, Step, Target, WRITER, Waiting,
 };
-
-const STEPS: u64 = 100_000;
 
 /// This many walks run at the same time, each on its own server.
 const WALKS: u64 = 4;
@@ -52,20 +50,15 @@ fn setting<T: FromStr<Err: Debug>>(variable: &str) -> Option<T> {
 }
 
 fn seed() -> u64 {
-    let seed = setting("LOCKKEEPER_SEED").unwrap_or_else(|| {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::from(now.subsec_nanos()) ^ now.as_secs()
-    });
+    let seed = setting("LOCKKEEPER_SEED").unwrap_or_else(|| fastrand::u64(..));
     println!("LOCKKEEPER_SEED={seed}");
     seed
 }
 
 /// Runs one walk. `altered` changes each step for the embedded engine.
-#[tokio::main(flavor = "current_thread", start_paused = true)]
+#[tokio::main(flavor = "current_thread")]
 async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) -> Result<Tally, Disagreement> {
-    // No timer fires while a blocking task runs. Otherwise a stall would make the engine repeat a request.
-    let (_is_walking, ended) = mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || ended.recv());
+    let _timers = StoppedTimers::new();
     let mut moves = Moves::new(seed);
     let begin = Walk::begin(server, EPOCH + seed % 1_000, moves.targets(), altered);
     let mut walk = real_time::timeout(PATIENCE, begin).await.unwrap();
@@ -81,10 +74,10 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
     walk.end().await
 }
 
-#[test(wire)]
-fn both_engines_answer_alike() {
+#[test(wire = [20_000_u64], long = [100_000_u64])]
+fn both_engines_answer_alike(steps: u64) {
     needs!(Need::StoppedClock);
-    let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(STEPS));
+    let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(steps));
     let run = |number| {
         let (server, seed) = (RedisServer::builder().own_clock().start(), seed.wrapping_add(number));
         let outcome = walk(&server, seed, steps.div_ceil(WALKS), |_| ());
@@ -368,7 +361,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
 ];
 
-#[test(wire)]
+#[test(long)]
 fn every_planted_difference_is_found() {
     needs!(Need::StoppedClock);
     let (seed, server) = (seed(), RedisServer::builder().own_clock().start());

@@ -209,7 +209,7 @@ fn the_guide_has_every_row() {
 }
 
 /// A keeper starts a quarantine on a new server, but a diagnosis must not.
-#[test(wire)]
+#[test(long)]
 async fn a_quarantine_is_reported_and_not_begun() {
     let server = RedisServer::start();
     let url = format!("{}?quarantine=1m", server.url());
