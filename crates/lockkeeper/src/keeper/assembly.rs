@@ -106,8 +106,8 @@ mod tests {
     #[test(wire)]
     async fn the_url_overrides_the_default() {
         let server = RedisServer::start();
-        let url = format!("{}?response-limit=7s&client-name=from%20url", server.url());
-        for (url, limit) in [(&server.url(), ms(2_000)), (&url, ms(7_000))] {
+        let url = format!("{}?response-limit=1900ms&client-name=from%20url", server.url());
+        for (url, limit) in [(&server.url(), ms(2_000)), (&url, ms(1_900))] {
             let keeper = Keeper::connect(url).await.unwrap();
             assert_eq!(keeper.core.settings.response_limit, limit, "{url}");
         }
@@ -125,9 +125,9 @@ mod tests {
     #[test(stores)]
     async fn a_cluster_takes_its_limits_from_its_url() {
         let cluster = RedisCluster::start(1, false).await;
-        let keeper = Keeper::connect(&format!("{}?response-limit=7s", cluster.url()))
+        let keeper = Keeper::connect(&format!("{}?response-limit=1900ms", cluster.url()))
             .await
             .unwrap();
-        assert_eq!(keeper.core.settings.response_limit, ms(7_000));
+        assert_eq!(keeper.core.settings.response_limit, ms(1_900));
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use tokio::runtime::Handle;
 
-use super::stopped_timers::StoppedTimers;
+use super::stopped_timers::stop_timers;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::recipes::calls_of;
 use crate::backend::redis::{RedisConfig, RedisEngine};
@@ -363,8 +363,9 @@ impl Side {
 }
 
 /// The number of commands for a grant and for a poll does not grow with the queue.
-#[test(wire)]
+#[test(wire, paused)]
 async fn a_turn_takes_few_commands_however_many_wait() {
+    let _stopped = stop_timers();
     let server = RedisServer::start();
     let queue = FairQueueStage::on(redis(&server).await);
     let _waiters = queue.held_with(100..199).await;
@@ -377,7 +378,6 @@ async fn a_turn_takes_few_commands_however_many_wait() {
         stats.retain(|name, _| in_scripts.contains(name));
         (requests, stats.values().map(|one| one.calls).sum::<u64>())
     };
-    let _timers = StoppedTimers::new();
     let assert_within = |before: (u64, u64), after: (u64, u64), requests, commands| {
         assert_eq!(after.0 - before.0, requests);
         assert!(after.1 - before.1 <= commands, "{before:?} {after:?}");

@@ -2,23 +2,9 @@
 
 use std::sync::mpsc;
 
-/// While it exists, no timer of the current runtime fires. The runtime must have one thread.
-pub(in crate::backend) struct StoppedTimers {
-    _blocking_task: mpsc::Sender<()>,
-}
-
-impl StoppedTimers {
-    pub(in crate::backend) fn new() -> Self {
-        tokio::time::pause();
-        // A paused clock does not advance while a blocking task runs.
-        let (_blocking_task, ended) = mpsc::channel();
-        tokio::task::spawn_blocking(move || ended.recv());
-        Self { _blocking_task }
-    }
-}
-
-impl Drop for StoppedTimers {
-    fn drop(&mut self) {
-        tokio::time::resume();
-    }
+/// No timer of a paused runtime fires until the result is dropped, because its clock waits for blocking tasks.
+pub(in crate::backend) fn stop_timers() -> impl Sized {
+    let (stopped, ended) = mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv());
+    stopped
 }

@@ -33,7 +33,7 @@ const SHORTEST: [(&str, Duration); 9] = [
     ("--lease\", \"", LEASE),
     ("--lease ", LEASE),
     ("session-timeout=", LEASE),
-    ("response-limit=", Duration::from_secs(2)),
+    ("response-limit=", Duration::from_millis(1_900)),
     ("timeout(", WATCHDOG),
     ("wait_until(", WATCHDOG),
 ];

@@ -29,8 +29,9 @@ fn step(name: &str) -> Step {
     Step::Acquire(asking(&target(Layout::Redisson, name), &owner()))
 }
 
-#[test(wire)]
+#[test(wire, paused)]
 async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
+    let _stopped = stop_timers();
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
     // The keeper's own.

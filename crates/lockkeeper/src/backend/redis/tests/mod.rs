@@ -27,7 +27,7 @@ use redis::FromRedisValue;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{RedisConfig, RedisEngine};
-use crate::backend::tests::stopped_timers::StoppedTimers;
+use crate::backend::tests::stopped_timers::stop_timers;
 use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -108,9 +108,9 @@ impl Stage {
         self.server.query(&command).await
     }
 
-    /// Runs `steps`, and returns their result and the number of their requests.
+    /// Runs `steps`, and returns their result and the number of their requests. It is exact after [`stop_timers`].
     async fn counting<T>(&self, steps: impl Future<Output = T>) -> (T, u64) {
-        let (_timers, before) = (StoppedTimers::new(), self.engine.round_trips());
+        let before = self.engine.round_trips();
         (steps.await, self.engine.round_trips() - before)
     }
 

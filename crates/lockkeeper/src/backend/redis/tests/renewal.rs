@@ -80,8 +80,9 @@ async fn a_late_renewal_takes_nothing_again() {
 }
 
 /// A batch too large for one script, with mixed layouts and leases. Each entry gets its own result.
-#[test(wire)]
+#[test(wire, paused)]
 async fn a_big_batch_is_split_and_its_results_are_in_order() {
+    let _stopped = stop_timers();
     let stage = Stage::new().await;
     let holds: Vec<_> = (0..450)
         .map(|number| {

@@ -14,8 +14,9 @@ async fn the_server_gives_the_same_hashes() {
     }
 }
 
-#[test(wire)]
+#[test(wire, paused)]
 async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
+    let _stopped = stop_timers();
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());

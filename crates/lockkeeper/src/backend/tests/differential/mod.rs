@@ -18,7 +18,7 @@ use lockkeeper_testkit::{Need, RedisServer, needs, real_time};
 use self::moves::Moves;
 use self::tally::Tally;
 use self::walk::{Disagreement, PATIENCE, Walk};
-use super::stopped_timers::StoppedTimers;
+use super::stopped_timers::stop_timers;
 use crate::engine::{
     Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, Operation, READER,
     Release, SEMAPHORE, Step, Target, WRITER, Waiting,
@@ -56,9 +56,9 @@ fn seed() -> u64 {
 }
 
 /// Runs one walk. `altered` changes each step for the embedded engine.
-#[tokio::main(flavor = "current_thread")]
+#[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) -> Result<Tally, Disagreement> {
-    let _timers = StoppedTimers::new();
+    let _stopped = stop_timers();
     let mut moves = Moves::new(seed);
     let begin = Walk::begin(server, EPOCH + seed % 1_000, moves.targets(), altered);
     let mut walk = real_time::timeout(PATIENCE, begin).await.unwrap();

@@ -10,7 +10,7 @@ async fn all(url: &str) -> Vec<Diagnosis> {
     settings(url).await.unwrap()
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     let cluster = RedisCluster::start(3, true).await;
     // No node may count as failed before the test kills a master.
@@ -85,7 +85,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     assert!(settings(&cluster.url()).await.unwrap_err().is_unreachable());
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn slots_without_a_master_are_reported() {
     let cluster = RedisCluster::start(1, false).await;
     let report = all(&cluster.url()).await;

@@ -13,7 +13,7 @@ async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
     report
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     let durable = || {
         RedisServer::builder()
@@ -84,7 +84,7 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let twice = lockkeeper_testkit::Proxy::start(servers[0].address());

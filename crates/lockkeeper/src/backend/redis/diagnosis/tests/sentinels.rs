@@ -9,7 +9,7 @@ use super::{Severity, diagnosis, set, severity};
 /// The name by which the test kit's sentinels know their master.
 const MASTER_NAME: &str = "the-master";
 
-#[test(wire)]
+#[test(stores)]
 async fn the_sentinels_of_a_master_are_checked() {
     let group = ReplicatedGroup::start().await;
     let report = diagnosis(&group.url()).await;
@@ -106,7 +106,7 @@ async fn the_sentinels_of_a_master_are_checked() {
 }
 
 /// After a failover, the replica's clock would expire leases and determine tokens.
-#[test(wire)]
+#[test(stores)]
 async fn a_replica_with_another_clock_is_found() {
     lockkeeper_testkit::needs!(lockkeeper_testkit::Need::CCompiler);
     let group = ReplicatedGroup::builder()
@@ -128,7 +128,7 @@ async fn a_replica_with_another_clock_is_found() {
     }
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn one_sentinel_is_too_few() {
     let group = ReplicatedGroup::builder().sentinels(1).start().await;
     let report = diagnosis(&group.url()).await;
@@ -139,7 +139,7 @@ async fn one_sentinel_is_too_few() {
     );
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_suspected_master_and_disagreeing_sentinels_are_reported() {
     let group = ReplicatedGroup::start().await;
     let report = diagnosis(&group.url()).await;

@@ -12,7 +12,7 @@ use crate::backend::recipes::samples;
 use crate::backend::redis::permissions::{BASE, BY_DEPLOYMENT, OBJECT_NEEDS, confining_rule};
 use crate::engine::{MULTI_MUTEX, MUTEX, PLAIN_MUTEX};
 
-#[test(wire)]
+#[test(stores)]
 async fn each_object_works_with_these_commands_and_with_none_less() {
     let mut idle = Vec::new();
     for needs in &*OBJECT_NEEDS {
@@ -38,7 +38,7 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
     );
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn each_object_works_with_these_patterns_and_with_none_less() {
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
