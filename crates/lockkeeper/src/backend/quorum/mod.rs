@@ -294,6 +294,7 @@ impl Engine for QuorumEngine {
         Support {
             refusal: refusal(target.spec.kind),
             hands_off_remotely: false,
+            outvotes_leftovers: true,
             ..Support::of(target.spec)
         }
     }

@@ -41,7 +41,15 @@ impl WaitQueue {
         Revocation::of_hold(self, hold).in_order().start();
     }
 
-    /// Revokes the owner id of a hold that is already lost, released or converted.
+    /// Revokes the owner id of a hold whose release was answered, but is not final.
+    pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold) {
+        let mut revocation = Revocation::of_hold(self, hold);
+        // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
+        revocation.delays_attempts = !self.target.support.outvotes_leftovers;
+        revocation.start();
+    }
+
+    /// Revokes the owner id of a hold that is already lost or converted.
     pub(super) fn revoke_hold(self: &Arc<Self>, hold: &Hold) {
         Revocation::of_hold(self, hold).start();
     }
@@ -69,6 +77,8 @@ pub(super) struct Revocation {
     is_of_hold: bool,
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
+    /// Whether direct attempts on the name wait for the first request.
+    delays_attempts: bool,
     /// Whether the queue is waiting for the first reply.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
@@ -84,6 +94,7 @@ impl Revocation {
             expires: queue.core.latest_expiry(lease_ms),
             is_of_hold: false,
             may_have_released: false,
+            delays_attempts: true,
             queue_waits: false,
             caller: None,
         }
@@ -118,7 +129,8 @@ impl Revocation {
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
-        let first = core.releases.begin(&self.release.target, core.clock_now());
+        let delayed = self.delays_attempts.then_some(&self.release.target);
+        let first = core.releases.begin(delayed, core.clock_now());
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let window = if self.is_of_hold {
