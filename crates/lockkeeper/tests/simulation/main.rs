@@ -5,6 +5,7 @@ extern crate lockkeeper_testkit;
 
 mod fixture;
 mod network;
+mod quorum;
 mod redis;
 mod session;
 

@@ -52,6 +52,11 @@ impl ModelServer {
         })
     }
 
+    /// The score of a member of a sorted set.
+    pub fn score(&self, key: &str, member: &str) -> Option<i64> {
+        self.with_store(|store| store.scores(key)?.get(member).copied())
+    }
+
     /// What is stored for a name.
     ///
     /// # Panics
@@ -105,6 +110,21 @@ impl ModelServer {
     /// Writes a member of a sorted set, and keeps the key's expiry.
     pub fn set_score(&self, key: &str, member: &str, score: i64) {
         self.with_store(|store| store.add_score(key, member.to_owned(), score, |_, new| new));
+    }
+
+    /// Writes the items of a list, and keeps the key's expiry.
+    pub fn set_items(&self, key: &str, items: Vec<String>) {
+        self.with_store(|store| store.update(key, Value::List(items.into())));
+    }
+
+    /// Removes a member of a sorted set.
+    pub fn remove_score(&self, key: &str, member: &str) {
+        self.with_store(|store| store.remove_score(key, member));
+    }
+
+    /// Counts as a subscriber of a channel until the result is dropped, like a frozen process. Only the steps see it.
+    pub fn idle_subscriber(&self, channel: &str) -> impl Send + use<> {
+        self.0.counted.subscribe(channel)
     }
 
     /// Sets the TTL of a key, or removes its expiry.

@@ -34,7 +34,7 @@ pub(super) struct Shared {
     network: Network,
     state: Mutex<ServerState>,
     /// Counts the subscribers of each channel for the steps. Nothing is delivered through it.
-    counted: Arc<SignalTable>,
+    pub(super) counted: Arc<SignalTable>,
     pub(super) defects: Mutex<Vec<RedisDefect>>,
 }
 

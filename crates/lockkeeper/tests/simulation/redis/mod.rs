@@ -1,3 +1,4 @@
 //! Scripted faults on the model of one Redis server.
 
 mod holds;
+mod objects;

@@ -1,15 +1,13 @@
 //! The clock key: tokens rise although nothing stays for a name or a keeper.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use lockkeeper::{Keeper, Layout, Lease, Token};
 use lockkeeper_testkit::{RedisCluster, RedisServer, wait_until, with_parameters};
 use redis::cmd;
 
-use crate::fixture::SOON;
 use crate::fixture::bed::CLOCK_KEY;
 use crate::fixture::deployment::{Checkout, Topology};
+use crate::fixture::{HOUR, SOON};
 
 const HOUR_US: u64 = 3_600_000_000;
 
@@ -44,7 +42,9 @@ async fn use_every_lock(keeper: &Keeper, start: &str, is_quorum: bool) {
     assert!(keeper.force_unlock(&name("forced")).await.unwrap());
 }
 
-#[test(stores = [Topology::Single, Topology::Sentinel, Topology::Cluster, Topology::Quorum, Topology::CHECKS_SLOTS, Topology::SHARDING_PROXY])]
+#[test(wire = [Topology::Single], stores = [
+    Topology::Sentinel, Topology::Cluster, Topology::Quorum, Topology::CHECKS_SLOTS, Topology::SHARDING_PROXY
+])]
 async fn only_clock_keys_stay(topology: Topology) {
     let deployment = Checkout::of(topology).await;
     for round in 0..3 {
@@ -89,14 +89,14 @@ async fn tokens_count_on_while_the_clock_is_behind() {
         let guard = keeper.mutex("shown").layout(layout).lock().await.unwrap();
         let found = keeper.inspect("shown").await.unwrap();
         assert_eq!(found.token, Some(guard.token()));
-        assert!(found.holders[0].held_for.is_some_and(|age| age < SOON));
+        assert!(found.holders[0].held_for.is_some_and(|age| age < HOUR / 2));
         guard.unlock().await.unwrap();
     }
     assert_eq!(server.keys().await, [""; 0]);
 }
 
 /// One keeper knows from its URL that the server checks slots. The other finds out from a refusal.
-#[test(wire)]
+#[test(stores)]
 async fn keepers_agree_on_the_clock_key_of_a_slot() {
     let cluster = RedisCluster::start(1, false).await;
     let server = cluster.master(0);
@@ -143,16 +143,16 @@ async fn each_prefix_has_its_own_clock_key() {
 async fn a_grant_record_is_renewed_and_expires_with_its_hold() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let lease = Lease::fixed(Duration::from_secs(30));
+    let lease = Lease::fixed(HOUR);
     let plain = keeper.mutex("plain").layout(Layout::Plain).lease(lease);
     let (plain, writer) = (plain.lock().await.unwrap(), keeper.rwlock("write").lease(lease));
     let writer = writer.write().await.unwrap();
-    plain.extend(Duration::from_secs(600)).await.unwrap();
-    writer.extend(Duration::from_secs(600)).await.unwrap();
+    plain.extend(HOUR * 10).await.unwrap();
+    writer.extend(HOUR * 10).await.unwrap();
     for name in ["plain", "write"] {
         let ttl: i64 = server
             .query(cmd("PTTL").arg(format!("lockkeeper_token:{{{name}}}")))
             .await;
-        assert!((500_000..=600_000).contains(&ttl), "{name}: {ttl}");
+        assert!((35_000_000..=36_000_000).contains(&ttl), "{name}: {ttl}");
     }
 }

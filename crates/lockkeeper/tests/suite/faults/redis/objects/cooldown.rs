@@ -1,15 +1,15 @@
-//! A lost request or reply at the end of a job's run never shortens the cooldown.
+//! The scripts that start a job's cooldown, when they run twice or on a server in trouble.
 
 use std::time::Duration;
 
-use lockkeeper::{Keeper, Layout, Unlocked};
+use lockkeeper::redis::scripts;
+use lockkeeper::{Keeper, Layout, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
+use redis::cmd;
 
-use crate::fixture::scripts::acquires;
-use crate::fixture::{Bed, LAYOUTS, SOON, soon, spawn};
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon};
 
-const LEAST: Duration = Duration::from_secs(50);
-const LIMIT: Duration = Duration::from_millis(200);
+const LEAST: Duration = HOUR;
 
 /// Matches requests that start a cooldown. No other step sends this prefix.
 fn cooldowns() -> Matcher {
@@ -21,13 +21,13 @@ async fn assert_cooldown(bed: &Bed, keeper: &Keeper, name: &str) {
     let found = keeper.inspect(name).await.unwrap();
     assert!(found.holders.is_empty(), "{found:?}");
     let left = found.cooldown.expect("a cooldown");
-    assert!(left <= LEAST && left > LEAST - SOON, "{left:?}");
+    assert!(left <= LEAST && left > LEAST / 2, "{left:?}");
     bed.nobody_listens().await;
     bed.every_key_ends().await;
 }
 
-async fn start(bed: &Bed, name: &str) -> (lockkeeper::MutexGuard, Keeper) {
-    let keeper = bed.behind_proxy_within(LIMIT).await;
+async fn start(bed: &Bed, name: &str) -> (MutexGuard, Keeper) {
+    let keeper = bed.behind_proxy().await;
     let job = keeper
         .job_lock(name)
         .layout(bed.layout)
@@ -37,50 +37,7 @@ async fn start(bed: &Bed, name: &str) -> (lockkeeper::MutexGuard, Keeper) {
     (run, keeper)
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (run, _keeper) = start(&bed, "unheard").await;
-    let lost = bed.proxy().on(cooldowns()).nth(1).swallow_reply_then_reset();
-    // The retry finds the cooldown and gets the same reply.
-    assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
-    lost.fired().await;
-    assert_cooldown(&bed, &bed.direct().await, "unheard").await;
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (run, _keeper) = start(&bed, "swallowed").await;
-    let hole = bed.proxy().on(cooldowns()).nth(1).black_hole();
-    assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
-    hole.fired().await;
-    assert_cooldown(&bed, &bed.direct().await, "swallowed").await;
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
-async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (run, _keeper) = start(&bed, "dropped").await;
-    let lost = bed.proxy().on(cooldowns()).nth(1).swallow_reply_then_reset();
-    drop(run);
-    lost.fired().await;
-    let other = bed.direct().await;
-    wait_until("the cooldown", SOON, async || {
-        other.inspect("dropped").await.unwrap().cooldown.is_some()
-    })
-    .await;
-    // The clean-up retries the cooldown request until it is answered. It never sends a plain release.
-    wait_until("a repeat", SOON, async || {
-        let log = bed.proxy().log();
-        let cooldowns = log.iter().filter(|request| request.contains("lockkeeper_cooldown:"));
-        cooldowns.count() >= 2
-    })
-    .await;
-    assert_cooldown(&bed, &other, "dropped").await;
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, wire = [Layout::Redisson], stores = [Layout::Plain])]
 async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (run, _keeper) = start(&bed, "twice").await;
@@ -93,30 +50,50 @@ async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     assert_eq!(bed.grants("twice"), 2);
 }
 
-/// The caller was cancelled before its grant arrived. No work started, so there is no cooldown.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let held_back = bed.proxy().on(acquires("cancelled")).hold_replies();
-    let job = keeper.job_lock("cancelled").layout(layout).at_least(LEAST);
-    let call = spawn(async move { job.try_start().await.map(|run| run.is_some()) });
-    held_back.fired().await;
-    call.abort();
-    assert!(call.await.unwrap_err().is_cancelled());
-    held_back.release();
-    let other = bed.direct().await;
-    let job = other.job_lock("cancelled").layout(layout).at_least(LEAST).wait(SOON);
-    let run = soon("a run", job.try_start()).await.unwrap();
-    assert!(run.is_some());
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, stores = LAYOUTS)]
 async fn a_server_without_memory_starts_the_cooldown(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "full").await;
     let other = bed.direct().await;
-    let _: () = bed.ask(redis::cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
+    let _: () = bed.ask(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     assert_cooldown(&bed, &other, "full").await;
+}
+
+/// On some versions, `PEXPIRE` deletes a key if its time passes within the command. This makes the first one do so.
+const EXPIRES_AT_ONCE: &str = "
+local real, has_expired = redis, false
+local redis = {pcall = real.pcall, call = function(command, key, ...)
+  if command == 'PEXPIRE' and not has_expired then
+    has_expired = true
+    return real.call('DEL', key)
+  end
+  if key == nil then
+    return real.call(command)
+  end
+  return real.call(command, key, ...)
+end}
+";
+
+/// The marker is then written to a new key. Without an expiry, the job would never run again.
+#[test(multi_thread, wire = LAYOUTS)]
+async fn a_cooldown_expires_even_if_its_key_vanishes_within_the_script(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (run, _keeper) = start(&bed, "short").await;
+    let held_back = bed.proxy().on(cooldowns()).hold_requests();
+    drop(run);
+    held_back.fired().await;
+    let log = bed.proxy().log();
+    let request = log.iter().find(|request| request.contains("lockkeeper_cooldown:"));
+    let request = request.expect("a request for a cooldown");
+    let script = scripts().into_iter().find(|script| script.hash == request.argument(0));
+    let text = script.expect("a known script").text;
+    let flags = text.lines().next().filter(|line| line.starts_with("#!")).unwrap_or("");
+    let mut call = cmd("EVAL");
+    call.arg([flags, EXPIRES_AT_ONCE, &text[flags.len()..]].concat());
+    for index in 1..request.arguments.len() {
+        call.arg(&*request.argument(index));
+    }
+    let _: redis::Value = bed.ask(&call).await;
+    assert_cooldown(&bed, &bed.direct().await, "short").await;
 }

@@ -1,10 +1,6 @@
-//! The objects other than the mutex, on one server behind a proxy.
+//! The objects other than the mutex, on one server behind a proxy. Their timing is tested in the simulation.
 
-mod barrier;
 mod cooldown;
-mod election;
-mod fair;
-mod kinds;
 mod latch;
 mod multi;
 mod rwlock;

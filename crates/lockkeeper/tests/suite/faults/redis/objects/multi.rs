@@ -34,7 +34,7 @@ async fn nothing_is_left(bed: &Bed) {
 }
 
 /// A zero wait makes one full attempt, however long that takes. From redisson/redisson#4033.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
@@ -50,7 +50,7 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
 }
 
 /// The retry finds the first request's grant, so each name uses only one token. From redisson/redisson#7367.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_lost_reply_costs_no_token_of_any_name() {
     let bed = Bed::recorded(Layout::Redisson);
     let keeper = ready(&bed).await;
@@ -67,7 +67,7 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
 
 /// A grant to a cancelled caller is released for every name, long before the lease expires.
 /// From redisson/redisson#2714.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_cancelled_acquire_releases_every_name() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
@@ -88,7 +88,7 @@ async fn a_cancelled_acquire_releases_every_name() {
 }
 
 /// Each operation is one request, so a client that dies holds all names or none. From redis/redis-py#818.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn taking_and_freeing_are_one_request_each() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
@@ -100,7 +100,7 @@ async fn taking_and_freeing_are_one_request_each() {
 }
 
 /// Redisson holds one name re-entrantly. The waiter leaves that lock unchanged and wakes at its release.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
@@ -129,7 +129,7 @@ async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
 }
 
 /// A renewal that fails for a while is repeated within the lease; the names are renewed together with other locks.
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn all_names_are_renewed_beside_other_locks() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;

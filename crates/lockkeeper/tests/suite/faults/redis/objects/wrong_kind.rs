@@ -1,12 +1,10 @@
 //! One name, two kinds of object: a typed error, and nothing is changed.
 
-use std::time::{Duration, Instant};
-
 use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon, spawn};
 
 /// Commands that each create a key which is not a mutex of this layout.
 fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
@@ -40,14 +38,14 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     for (maker, expires) in keys.chain(hashes.iter().map(|maker| (maker, false))) {
         let _: redis::Value = bed.ask(cmd(maker[0]).arg(&maker[1..])).await;
         if expires {
-            let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("60000")).await;
+            let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("3600000")).await;
         }
         let before: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
-        let (mutex, asked) = (bed.mutex(&keeper, "K"), Instant::now());
+        let mutex = bed.mutex(&keeper, "K");
         for refused in [
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
-            soon("a wait", mutex.clone().wait(ms(300)).lock()).await.map(drop),
+            soon("a wait", mutex.clone().wait(HOUR).lock()).await.map(drop),
         ] {
             let Err(Error::WrongKind { name, wanted, found }) = refused else {
                 panic!("{maker:?}: {refused:?}")
@@ -55,11 +53,10 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
             assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
             assert_ne!(found, ObjectKind::Mutex);
         }
-        assert!(asked.elapsed() < Duration::from_secs(2), "it was waited for");
         let after: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
         assert_eq!(before, after, "{maker:?}");
         let ttl = bed.ttl("K").await;
-        assert!(if expires { ttl > 50_000 } else { ttl == -1 }, "{maker:?}: {ttl}");
+        assert!(if expires { ttl > 1_800_000 } else { ttl == -1 }, "{maker:?}: {ttl}");
         assert_eq!(bed.server().keys().await, ["K"], "nothing beside it");
         let _: () = bed.ask(cmd("DEL").arg("K")).await;
         // The handle works again once the key is gone.
@@ -70,7 +67,7 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
 }
 
 /// From redisson/redisson#4023.
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, stores = LAYOUTS)]
 async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.cold().await, bed.cold().await);
@@ -91,10 +88,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     );
     let mut connection = bed.server().connection().await;
     let _: () = replaced.query_async(&mut connection).await.unwrap();
-    let ended = tokio::time::timeout(Duration::from_secs(10), waiting)
-        .await
-        .unwrap()
-        .unwrap();
+    let ended = soon("the end of the wait", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::WrongKind { .. })), "{ended:?}");
     let unlocked = guard.unlock().await;
     assert!(unlocked.is_err(), "{unlocked:?}");
@@ -105,7 +99,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
 }
 
 /// From redisson/redisson#4023.
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, stores = LAYOUTS)]
 async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
@@ -115,7 +109,10 @@ async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     };
     let guard = bed.mutex(&keeper, "shared").lock().await.unwrap();
     let twin = keeper.mutex("shared").layout(other_layout);
-    for refused in [twin.try_lock().await, twin.clone().wait(ms(200)).lock().await] {
+    for refused in [
+        twin.try_lock().await,
+        soon("a refusal", twin.clone().wait(HOUR).lock()).await,
+    ] {
         assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
     }
     assert_eq!(bed.holder("shared").await.as_deref(), Some(guard.owner()));

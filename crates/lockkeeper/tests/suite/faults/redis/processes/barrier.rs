@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use lockkeeper::{Barrier, Error, Layout};
 use lockkeeper_testkit::wait_until;
-use redis::cmd;
 
 use crate::fixture::worker::Worker;
 use crate::fixture::{Bed, SOON, ms, soon};
@@ -28,7 +27,7 @@ async fn came(bed: &Bed, barrier: &Barrier, parties: u32, lease: Duration) -> Wo
 }
 
 /// A killed participant breaks the round within its lease. The next round is not affected.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let bed = Bed::new(Layout::Redisson);
     let barrier = bed.direct().await.barrier("night", 4).lease(LONG);
@@ -54,7 +53,7 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
 }
 
 /// A participant frozen past its lease counts as dead. It finds the round broken when it resumes.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_frozen_participant_finds_the_round_broken() {
     let bed = Bed::new(Layout::Redisson);
     let barrier = bed.direct().await.barrier("night", 3).lease(LONG);
@@ -64,23 +63,4 @@ async fn a_frozen_participant_finds_the_round_broken() {
     assert_eq!(other.answer().await, "broken");
     frozen.0.thaw();
     assert_eq!(frozen.answer().await, "broken");
-}
-
-/// Live participants may wait for longer than their leases.
-#[test(wire, multi_thread)]
-async fn living_participants_outlast_their_leases() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.direct().await;
-    let barrier = keeper.barrier("night", 3).lease(LONG);
-    let mut parties = [
-        came(&bed, &barrier, 3, SHORT).await,
-        came(&bed, &barrier, 3, SHORT).await,
-    ];
-    // Measure two leases on the server's clock with an expiring key.
-    bed.ask::<()>(cmd("SET").arg(&["clock", "1", "PX", "3000"])).await;
-    wait_until("the end of two leases", SOON, async || !bed.is_locked("clock").await).await;
-    let round = soon("the parties", barrier.wait()).await.unwrap().round;
-    for participant in &mut parties {
-        assert_eq!(participant.answer().await, format!("met {round}"));
-    }
 }

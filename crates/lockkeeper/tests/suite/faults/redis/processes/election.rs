@@ -8,7 +8,7 @@ use crate::fixture::worker::Worker;
 use crate::fixture::{Bed, SOON, ms, soon};
 
 /// A new leader follows within the lease plus a re-check.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_killed_leader_costs_its_lease() {
     let bed = Bed::new(Layout::Redisson);
     let lease = ms(1_200);
@@ -45,7 +45,7 @@ async fn a_killed_leader_costs_its_lease() {
 }
 
 /// A leader frozen past its lease sees the loss at its first check after resuming.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_frozen_leader_finds_itself_deposed() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;

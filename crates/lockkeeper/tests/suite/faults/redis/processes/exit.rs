@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Layout, Lease, Unlocked};
+use redis::cmd;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, LAYOUTS, ms, soon, spawn};
+use crate::fixture::{Bed, HOUR, SOON, ms, soon, spawn};
 
 const LEASE: Duration = ms(800);
 
@@ -13,47 +14,40 @@ async fn locked(worker: &mut Worker, name: &str, lease: Duration) {
     worker.ask(&format!("lock {name} {}", lease.as_millis())).await;
 }
 
-/// Asserts that the lock is available once the dead holder's lease expires.
-async fn next_within_the_lease(bed: &Bed, name: &str, how: &str) {
-    let mutex = bed.mutex(&bed.direct().await, name);
-    let started = Instant::now();
-    let next = soon(how, mutex.lock()).await.unwrap();
-    let waited = started.elapsed();
-    assert!(waited < LEASE + Duration::from_secs(1), "{how}: {waited:?}");
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
-}
-
-#[test(multi_thread, wire = LAYOUTS)]
-async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(stores, multi_thread)]
+async fn an_exit_with_a_guard_costs_the_lease() {
+    let bed = Bed::new(Layout::Redisson);
     // A guard in a variable, and one in a static: neither is ever dropped.
     for keep in [false, true] {
-        let mut worker = Worker::start(&bed.server().url(), layout);
-        locked(&mut worker, "exit", LEASE).await;
+        let mut worker = Worker::start(&bed.server().url(), bed.layout);
+        locked(&mut worker, "exit", HOUR).await;
         if keep {
             worker.ask("keep").await;
         }
         worker.send("exit");
-        let status = worker.0.wait(Duration::from_secs(10)).await.unwrap();
+        let status = worker.0.wait(SOON).await.unwrap();
         assert!(status.success(), "{status}");
-        assert!(bed.is_locked("exit").await, "nobody could free it");
-        next_within_the_lease(&bed, "exit", "the lock of an exited process").await;
+        let ttl = bed.ttl("exit").await;
+        assert!((1_800_000..=3_600_000).contains(&ttl), "nobody could free it: {ttl}");
+        bed.ask::<()>(cmd("PEXPIRE").arg("exit").arg(0)).await;
+        let next = bed.mutex(&bed.direct().await, "exit").try_lock().await;
+        assert_eq!(next.unwrap().unlock().await, Ok(Unlocked::Freed));
     }
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(wire, multi_thread)]
+async fn an_exit_after_releasing_costs_nothing() {
+    let bed = Bed::new(Layout::Redisson);
     let mutex = bed.mutex(&bed.direct().await, "flushed");
     // The worker calls `close` or drops its last handle. The lease is much longer than the test.
     for orders in [&["close", "exit"][..], &["leave"]] {
         for _ in 0..3 {
-            let mut worker = Worker::start(&bed.server().url(), layout);
-            locked(&mut worker, "flushed", Duration::from_secs(600)).await;
+            let mut worker = Worker::start(&bed.server().url(), bed.layout);
+            locked(&mut worker, "flushed", HOUR).await;
             for order in orders {
                 worker.send(order);
             }
-            let status = worker.0.wait(Duration::from_secs(10)).await.unwrap();
+            let status = worker.0.wait(SOON).await.unwrap();
             assert!(status.success(), "{status}");
             let next = mutex.try_lock().await;
             let next = next.unwrap_or_else(|error| panic!("freed before the end by {orders:?}: {error}"));
@@ -62,7 +56,7 @@ async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
     }
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, timed = [Layout::Redisson], long = [Layout::Plain])]
 async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
     let bed = Bed::new(layout);
     let mutex = bed
@@ -89,11 +83,11 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
     bed.nothing_left().await;
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_forked_child_holds_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
-    let mut worker = Worker::start(&bed.server().url(), layout);
-    let held = worker.ask("lock forked 60000").await;
+#[test(wire, multi_thread)]
+async fn a_forked_child_holds_nothing() {
+    let bed = Bed::new(Layout::Redisson);
+    let mut worker = Worker::start(&bed.server().url(), bed.layout);
+    let held = worker.ask("lock forked 3600000").await;
     let owner = held.split(' ').nth(1).unwrap().to_owned();
     // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
     let seen = worker.ask("fork other").await;

@@ -1,62 +1,48 @@
 //! Job locks in processes that race and die.
 
-use std::time::Instant;
-
 use lockkeeper::Layout;
-use lockkeeper_testkit::wait_until;
+use lockkeeper_testkit::RedisServer;
+use redis::cmd;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, LAYOUTS, SOON, ms};
+use crate::fixture::{Bed, LAYOUTS};
 
-#[test(multi_thread, wire = LAYOUTS)]
+const MINUTE_MS: i64 = 60_000;
+
+#[test(multi_thread, wire = [Layout::Redisson], stores = [Layout::Plain])]
 async fn processes_race_and_one_begins(layout: Layout) {
     let bed = Bed::new(layout);
     let mut workers: Vec<_> = (0..3).map(|_| Worker::start(&bed.server().url(), layout)).collect();
-    let least = ms(400);
-    let mut last: Option<(Instant, u64)> = None;
-    let mut rounds = 0;
-    // All workers try in a tight loop, and each run ends immediately.
-    while rounds < 5 {
-        let before = Instant::now();
+    let mut last = 0;
+    for _ in 0..5 {
+        // Each worker tries twice, and a run ends immediately.
         for worker in &mut workers {
-            worker.send(&format!("begin job {} 60000", least.as_millis()));
-        }
-        let mut begun = Vec::new();
-        for worker in &mut workers {
-            match worker.answer().await.as_str() {
-                "none" => {}
-                token => begun.push(token.parse::<u64>().unwrap()),
+            for _ in 0..2 {
+                worker.send(&format!("begin job {0} {0}", 60 * MINUTE_MS));
             }
         }
-        begun.sort_unstable();
-        let Some(&token) = begun.last() else { continue };
-        // A slow worker may ask a whole period after another one.
-        let periods = u32::try_from(begun.len() - 1).unwrap();
-        assert!(before.elapsed() >= least * periods, "{begun:?}");
-        if let Some((began, previous)) = last {
-            // The span from the previous request to this reply contains the starts of both runs.
-            assert!(Instant::now() - began >= least, "{:?}", Instant::now() - began);
-            assert!(begun[0] > previous);
+        let mut tokens = Vec::new();
+        for worker in &mut workers {
+            let answers = [worker.answer().await, worker.answer().await];
+            let begun = answers.iter().filter(|answer| *answer != "none");
+            tokens.extend(begun.map(|token| token.parse::<u64>().unwrap()));
         }
-        last = Some((before, token));
-        rounds += 1;
+        assert!(tokens.len() == 1 && tokens[0] > last, "tokens {tokens:?} after {last}");
+        last = tokens[0];
+        bed.ask::<()>(cmd("PEXPIRE").arg("job").arg(0)).await;
     }
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, stores = LAYOUTS)]
 async fn a_killed_run_keeps_its_period(layout: Layout) {
-    let bed = Bed::new(layout);
-    let other = bed.direct().await;
+    let bed = Bed::on(RedisServer::builder().own_clock().start(), layout);
     let mut worker = Worker::start(&bed.server().url(), layout);
-    let (least, most) = (ms(3_000), ms(1_500));
-    let before = Instant::now();
-    let work = format!("work job {} {}", least.as_millis(), most.as_millis());
-    assert_ne!(worker.ask(&work).await, "none");
+    let (least, most) = (120 * MINUTE_MS, 60 * MINUTE_MS);
+    assert_ne!(worker.ask(&format!("work job {least} {most}")).await, "none");
     worker.0.kill().unwrap();
-    let job = other.job_lock("job").layout(layout);
-    wait_until("the end of the dead run's period", SOON, async || {
-        job.try_start().await.unwrap().is_some()
-    })
-    .await;
-    assert!(before.elapsed() >= least, "{:?}", before.elapsed());
+    for (ahead, starts) in [(least - 10 * MINUTE_MS, false), (least + 1, true)] {
+        bed.server().set_clock(ahead);
+        let run = bed.cold().await.job_lock("job").layout(layout).try_start().await;
+        assert_eq!(run.unwrap().is_some(), starts, "try_start after {ahead} ms");
+    }
 }

@@ -6,10 +6,10 @@ use lockkeeper::{HoldState, Layout, Lease};
 use lockkeeper_testkit::register::RegisterServer;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, LAYOUTS, ms, soon};
+use crate::fixture::{Bed, ms, soon};
 
 /// From swarthy/redis-semaphore#24.
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, timed = [Layout::Redisson], long = [Layout::Plain])]
 async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layout) {
     let bed = Bed::new(layout);
     let register = RegisterServer::start();

@@ -1,7 +1,5 @@
 //! Independent masters, of which a majority decides: real servers, each behind a proxy of its own.
 
-mod absent;
-mod contention;
 mod majority;
 mod minority;
 mod multi;
@@ -10,6 +8,7 @@ mod restarts;
 mod setup;
 
 use lockkeeper::Layout;
+use lockkeeper_testkit::RedisServer;
 
 use crate::fixture::Bed;
 
@@ -17,10 +16,24 @@ use crate::fixture::Bed;
 #[derive(Clone, Copy, Debug)]
 struct Nodes(usize, Layout);
 
-const QUORUMS: [Nodes; 2] = [Nodes(3, Layout::Redisson), Nodes(5, Layout::Plain)];
+const THREE: Nodes = Nodes(3, Layout::Redisson);
+const FIVE: Nodes = Nodes(5, Layout::Plain);
+const QUORUMS: [Nodes; 2] = [THREE, FIVE];
 
 impl From<Nodes> for Bed {
     fn from(Nodes(count, layout): Nodes) -> Self {
         Self::quorum(count, layout)
     }
+}
+
+const DAY_MS: i64 = 24 * 3_600_000;
+
+/// Three nodes that are older than any lease, and so vote at once.
+fn up_for_a_day() -> Bed {
+    let start = |_| {
+        let server = RedisServer::builder().own_clock().start();
+        server.set_clock(DAY_MS);
+        server
+    };
+    Bed::of((0..3).map(start).collect(), Layout::Redisson)
 }

@@ -6,7 +6,7 @@ use redis::cmd;
 
 use crate::conformance::multi::overlap;
 use crate::fixture::bed::reserve_tokens;
-use crate::fixture::scripts::{acquires, is_several, is_write_back};
+use crate::fixture::scripts::{is_several, is_write_back};
 use crate::fixture::{Bed, SOON, ms, soon};
 
 fn steps(name: &str) -> Matcher {
@@ -40,7 +40,7 @@ async fn have(bed: &Bed, names: &[&str], wanted: usize) {
     .await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn all_names_are_one_step_a_node() {
     let (bed, keeper) = bed_with_keeper().await;
     // The first call loads the script on every node.
@@ -67,7 +67,7 @@ async fn all_names_are_one_step_a_node() {
     have(&bed, &["a", "b", "c"], 0).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn the_token_of_each_name_rises_whichever_majority_grants() {
     let (bed, keeper) = bed_with_keeper().await;
     let mut last = [0, 0];
@@ -97,7 +97,7 @@ async fn the_token_of_each_name_rises_whichever_majority_grants() {
     );
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
     let (bed, keeper) = bed_with_keeper().await;
     let () = bed.servers[0].query(&reserve_tokens("b", 1 << 52)).await;
@@ -119,23 +119,7 @@ async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
     have(&bed, &["a", "b"], 0).await;
 }
 
-/// That node has granted a low token to another caller, which can still win a majority with the third.
-#[test(wire, multi_thread)]
-async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
-    let (bed, keeper) = bed_with_keeper().await;
-    bed.occupy(0, "b", Some(60_000)).await;
-    let () = bed.servers[1].query(&reserve_tokens("b", 1 << 52)).await;
-    // Both grants must come before the refusal, or the attempt could end as busy.
-    bed.proxies[0].on(acquires("b")).delay_replies(ms(500));
-    let _lost = bed.proxies[2]
-        .on(Matcher::scripts().when(is_write_back))
-        .times(1_000)
-        .hold_requests();
-    let refused = soon("the end", keeper.mutex("b").try_lock()).await.unwrap_err();
-    assert!(matches!(refused, Error::NoQuorum { .. }), "{refused:?}");
-}
-
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_renewal_restores_the_names_that_a_node_lost() {
     let (bed, keeper) = bed_with_keeper().await;
     let several = keeper.multi_mutex(["a", "b"]).lease(Lease::renewed(ms(1_500)));
@@ -158,7 +142,7 @@ async fn a_renewal_restores_the_names_that_a_node_lost() {
     have(&bed, &["a"], 0).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_failed_attempt_is_undone_when_the_node_returns() {
     let (bed, keeper) = bed_with_keeper().await;
     for node in 0..2 {
@@ -181,7 +165,7 @@ async fn a_failed_attempt_is_undone_when_the_node_returns() {
     .await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_name_of_another_kind_is_reported_by_its_name() {
     let (bed, keeper) = bed_with_keeper().await;
     for server in &bed.servers[..2] {
@@ -196,7 +180,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name() {
 }
 
 /// A waiter must release its minority grants. Callers that each kept some would deadlock.
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn overlapping_sets_all_finish_and_lose_no_update() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     overlap([

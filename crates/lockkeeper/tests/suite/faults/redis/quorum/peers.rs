@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Error, Layout};
@@ -10,6 +9,9 @@ use redis::aio::MultiplexedConnection;
 use redis::{Script, cmd};
 
 use crate::fixture::{Bed, ms, soon, spawn};
+
+/// It outlasts every test, so the client need not check how long an attempt took.
+const LEASE_MS: u64 = 3_600_000;
 
 /// A minimal Redlock client.
 struct Redlock {
@@ -26,26 +28,25 @@ impl Redlock {
         }
     }
 
-    async fn try_lock(&self, name: &str, lease: u64) -> bool {
-        let started = std::time::Instant::now();
+    async fn try_lock(&self, name: &str) -> bool {
         let granted = join_all(self.nodes.iter().map(|node| async {
             let mut node = node.clone();
             let mut set = cmd("SET");
-            set.arg(name).arg(&self.value).arg("NX").arg("PX").arg(lease);
+            set.arg(name).arg(&self.value).arg("NX").arg("PX").arg(LEASE_MS);
             set.query_async::<Option<String>>(&mut node).await.unwrap().is_some()
         }))
         .await;
         let count = granted.iter().filter(|granted| **granted).count();
-        let valid = Duration::from_millis(lease - lease / 100 - 2) > started.elapsed();
-        if count > self.nodes.len() / 2 && valid {
+        if count > self.nodes.len() / 2 {
             return true;
         }
         self.unlock(name).await;
         false
     }
 
-    async fn lock(&self, name: &str, lease: u64) {
-        while !self.try_lock(name, lease).await {
+    async fn lock(&self, name: &str) {
+        while !self.try_lock(name).await {
+            // untimed: the pause between two attempts.
             tokio::time::sleep(ms(fastrand::u64(1..20))).await;
         }
     }
@@ -63,33 +64,31 @@ impl Redlock {
     }
 }
 
-#[test(wire, multi_thread)]
-async fn each_keeps_the_other_out() {
-    for nodes in [3, 5] {
-        let bed = Bed::quorum(nodes, Layout::Plain);
-        let keeper = bed.behind_proxy().await;
-        let peer = Redlock::new(&bed).await;
-        let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
-        bed.everywhere("a", nodes).await;
-        assert!(!peer.try_lock("a", 10_000).await);
-        guard.unlock().await.unwrap();
-        bed.everywhere("a", 0).await;
-        assert!(peer.try_lock("a", 10_000).await);
-        let refused = bed.mutex(&keeper, "a").try_lock().await;
-        assert!(
-            matches!(refused, Err(Error::Busy { time_left: Some(_), .. })),
-            "{refused:?}"
-        );
-        assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
-        assert_eq!(peer.unlock("a").await, nodes);
-        let guard = soon("a lock that nobody signals", bed.mutex(&keeper, "a").lock())
-            .await
-            .unwrap();
-        guard.unlock().await.unwrap();
-    }
+#[test(multi_thread, wire = [3_usize], stores = [5_usize])]
+async fn each_keeps_the_other_out(nodes: usize) {
+    let bed = Bed::quorum(nodes, Layout::Plain);
+    let keeper = bed.behind_proxy().await;
+    let peer = Redlock::new(&bed).await;
+    let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
+    bed.everywhere("a", nodes).await;
+    assert!(!peer.try_lock("a").await);
+    guard.unlock().await.unwrap();
+    bed.everywhere("a", 0).await;
+    assert!(peer.try_lock("a").await);
+    let refused = bed.mutex(&keeper, "a").try_lock().await;
+    assert!(
+        matches!(refused, Err(Error::Busy { time_left: Some(_), .. })),
+        "{refused:?}"
+    );
+    assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
+    assert_eq!(peer.unlock("a").await, nodes);
+    let guard = soon("a lock that nobody signals", bed.mutex(&keeper, "a").lock())
+        .await
+        .unwrap();
+    guard.unlock().await.unwrap();
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn both_take_turns_and_never_meet() {
     const TURNS: u64 = 10;
     let bed = Bed::quorum(3, Layout::Plain);
@@ -100,7 +99,7 @@ async fn both_take_turns_and_never_meet() {
         let seen_by_peer = Arc::clone(&counter);
         tasks.push(spawn(async move {
             for _ in 0..TURNS {
-                peer.lock("a", 10_000).await;
+                peer.lock("a").await;
                 let seen = seen_by_peer.load(Ordering::SeqCst);
                 tokio::task::yield_now().await;
                 seen_by_peer.store(seen + 1, Ordering::SeqCst);
@@ -123,6 +122,6 @@ async fn both_take_turns_and_never_meet() {
     for task in tasks {
         task.await.unwrap();
     }
-    assert_eq!(counter.load(Ordering::SeqCst), 4 * TURNS);
+    assert_eq!(counter.load(Ordering::SeqCst), 4 * TURNS, "two holders at once");
     bed.everywhere("a", 0).await;
 }

@@ -1,14 +1,15 @@
 //! What a quorum checks before it acquires: its nodes, their logins and the kind of object.
 
-use lockkeeper::{Effect, Error, Keeper, Lease, NodeOutcome, Unlocked};
+use lockkeeper::{Effect, Error, Keeper, NodeOutcome, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::QUORUMS;
-use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
+use super::{THREE, up_for_a_day};
+use crate::fixture::{Bed, SOON, assert_unreachable, soon};
 
-#[test(multi_thread, stores = QUORUMS)]
-async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
+#[test(stores, multi_thread)]
+async fn unsupported_objects_are_refused_before_anything_is_sent() {
+    let bed = Bed::from(THREE);
     let keeper = bed.behind_proxy().await;
     let sent = keeper.round_trips();
     for mutex in [keeper.fair_mutex("a"), keeper.fenced_mutex("a")] {
@@ -48,7 +49,7 @@ async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
     );
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn nodes_that_make_no_majority_are_refused() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let node = |index: usize| bed.proxies[index].url();
@@ -67,9 +68,9 @@ async fn nodes_that_make_no_majority_are_refused() {
 }
 
 /// One server with two addresses must not form a majority. The duplicate may be found long after connecting.
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_server_by_two_addresses_has_one_vote() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let bed = up_for_a_day();
     let nodes = [
         bed.servers[0].url(),
         bed.servers[1].url(),
@@ -77,8 +78,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
     ];
     bed.proxies[1].refuse_connections();
     let keeper = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await.unwrap();
-    // Nodes count as soon as they are older than the longest lease.
-    let mutex = keeper.mutex("a").lease(Lease::fixed(ms(1_500)));
+    let mutex = keeper.mutex("a");
     mutex.lock().await.unwrap().unlock().await.unwrap();
     bed.proxies[1].accept_connections();
     bed.servers[0].kill();
@@ -95,7 +95,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
     .await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn credentials_and_the_database_apply_to_all_nodes() {
     let servers: Vec<_> = (0..3)
         .map(|_| {

@@ -1,0 +1,85 @@
+//! Contenders that split the nodes never hold the lock together, and always make progress.
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{Fault, Matcher};
+use lockkeeper::{Error, Layout, Lease};
+use tokio::time::sleep;
+
+use super::{Nodes, QUORUMS};
+use crate::fixture::{Bed, acquires, ms, secs, timed};
+
+/// Delays each request at random, so that the nodes see the contenders in different orders.
+fn shuffle_requests(bed: &Bed) {
+    bed.network
+        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(0..4)))));
+}
+
+#[test(paused, model = QUORUMS)]
+async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
+    let bed = nodes.bed();
+    shuffle_requests(&bed);
+    let tokens = tokio::sync::Mutex::new(Vec::new());
+    let contenders = [(); 8].map(async |()| {
+        let mutex = bed.client().mutex("a").wait(secs(10));
+        for _ in 0..8 {
+            let guard = mutex.lock().await.unwrap();
+            let mut tokens = tokens.try_lock().expect("two holders at once");
+            tokens.push(guard.token());
+            sleep(ms(5)).await;
+            drop(tokens);
+            guard.unlock().await.unwrap();
+        }
+    });
+    join_all(contenders).await;
+    let tokens = tokens.into_inner();
+    assert_eq!(tokens.len(), 64);
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+    sleep(ms(100)).await;
+    bed.nothing_left().await;
+}
+
+#[test(paused, model = QUORUMS)]
+async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
+    let bed = nodes.bed();
+    shuffle_requests(&bed);
+    let mutexes = [(); 6].map(|()| bed.client().mutex("a"));
+    let mut without_holder = 0;
+    for _ in 0..30 {
+        let tries = join_all(mutexes.iter().map(|mutex| mutex.try_lock())).await;
+        let held = tries.iter().flatten().count();
+        assert!(held <= 1, "two holders at once: {tries:?}");
+        without_holder += usize::from(held == 0);
+        for attempt in tries {
+            match attempt {
+                Ok(guard) => drop(guard.unlock().await.unwrap()),
+                Err(error) => assert!(matches!(error, Error::Busy { .. }), "{error:?}"),
+            }
+        }
+        sleep(ms(100)).await;
+        bed.nothing_left().await;
+    }
+    assert_ne!(without_holder, 0, "no round split the nodes");
+}
+
+/// A refused attempt releases its minority grant without a signal. Otherwise each such release would wake all waiters,
+/// which would repeat the cycle for as long as the lock is held.
+#[test(paused, model = QUORUMS)]
+async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Nodes) {
+    let bed = nodes.bed();
+    let guard = bed.client().mutex("a").lease(Lease::fixed(secs(60))).lock().await;
+    bed.node(0).remove("a");
+    let waiters = [(); 4].map(|()| bed.client());
+    let waits = waiters.iter().map(async |waiter| {
+        let (ended, took) = timed(waiter.mutex("a").wait(secs(2)).lock()).await;
+        assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+        assert_eq!(took, secs(2));
+        waiter.link.count(&acquires("a").on_node(0))
+    });
+    let attempts = join_all(waits).await;
+    assert_eq!(bed.network.count(&Matcher::signals()), 0);
+    // The pauses are random, and start again when the waiters refuse each other.
+    // The plain layout polls ten times a second anyway.
+    let most = if bed.layout == Layout::Plain { 60 } else { 25 };
+    assert!(attempts.iter().all(|count| *count <= most), "{attempts:?}");
+    guard.unwrap().unlock().await.unwrap();
+}

@@ -1,0 +1,99 @@
+//! Each request of an acquire, a renewal and a release fails in turn.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
+use lockkeeper::{HoldState, Lease, Token};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use super::{Nodes, QUORUMS, held_on};
+use crate::fixture::{Bed, Client, ms, secs};
+
+/// No record expires within a run, so only a release can remove it.
+const LEASE: Duration = secs(600);
+
+const FAULTS: [Fault; 6] = [
+    Fault::Lose,
+    Fault::LoseReply,
+    Fault::ResetAfterRequest,
+    Fault::ResetInsteadOfReply,
+    // Just before and just after its use-by time.
+    Fault::DelayRequest(ms(1_990)),
+    Fault::DelayRequest(ms(2_010)),
+];
+
+/// One run: which of the first client's requests fail, and how.
+#[derive(Clone, Copy, Debug)]
+struct Plan {
+    nodes: Nodes,
+    /// How many nodes are stopped. With a whole minority, each request is decisive.
+    stopped: usize,
+    fault: Fault,
+    first: usize,
+    count: usize,
+}
+
+async fn take_a_turn(bed: &Bed, client: &Client, last: &Mutex<Option<Token>>, plan: Plan) {
+    let mutex = client.mutex("a").lease(Lease::fixed(LEASE)).wait(secs(20));
+    let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{plan:?}: {error}"));
+    let mut last = last.try_lock().unwrap_or_else(|_| panic!("two holders: {plan:?}"));
+    assert!(last.replace(guard.token()) < Some(guard.token()), "{plan:?}");
+    let has_majority = || held_on(bed, "a", guard.owner()).len() >= plan.nodes.majority().len();
+    assert!(has_majority(), "{plan:?}");
+    assert_eq!(guard.extend(LEASE * 2).await, Ok(()), "{plan:?}");
+    sleep(ms(10)).await;
+    assert_eq!((guard.state(), has_majority()), (HoldState::Held, true), "{plan:?}");
+    drop(last);
+    let unlocked = guard.unlock().await;
+    assert!(unlocked.is_ok(), "{plan:?}: {unlocked:?}");
+}
+
+/// Lets a client and its rival take one turn each. Returns the kind of the client's first request that failed.
+async fn run(plan: Plan) -> Option<CallKind> {
+    let bed = plan.nodes.bed();
+    (0..plan.stopped).for_each(|node| bed.network.stop(node));
+    let (client, rival, last) = (bed.client(), bed.client(), Mutex::new(None));
+    let running = super::on(plan.stopped..plan.nodes.0, Matcher::requests());
+    let (requests, mut sent) = (running.on_link(client.link.number()), 0..);
+    let (chosen, failing) = (requests.clone(), plan.first..plan.first + plan.count);
+    bed.network.choose(move |call| {
+        let fails = chosen.matches(call) && sent.next().is_some_and(|number| failing.contains(&number));
+        fails.then_some(plan.fault)
+    });
+    tokio::join!(take_a_turn(&bed, &client, &last, plan), async {
+        sleep(ms(1)).await;
+        take_a_turn(&bed, &rival, &last, plan).await;
+    });
+    // By then every late request has arrived, and the release was repeated after it.
+    sleep(secs(6)).await;
+    assert_eq!(bed.leftovers(), [""; 0], "{plan:?}");
+    Some(client.link.calls(&requests).get(plan.first)?.kind)
+}
+
+#[test(paused, model = QUORUMS)]
+async fn no_failed_request_leaves_a_record_or_gives_two_holders(nodes: Nodes) {
+    for stopped in [0, nodes.minority().len()] {
+        // One request, or as many as a whole round has.
+        for count in [1, nodes.0 - stopped] {
+            // Five nodes take much longer, so they only lose requests and replies.
+            for fault in FAULTS.into_iter().take(if nodes.0 == 3 { FAULTS.len() } else { 2 }) {
+                let mut kinds = Vec::new();
+                for first in 0..100 {
+                    let plan = Plan {
+                        nodes,
+                        stopped,
+                        fault,
+                        first,
+                        count,
+                    };
+                    let Some(kind) = run(plan).await else { break };
+                    kinds.push(kind);
+                }
+                kinds.dedup();
+                use CallKind::{Acquire, RaiseToken, Release, Renew};
+                assert_eq!(kinds, [Acquire, RaiseToken, Renew, Release]);
+            }
+        }
+    }
+}

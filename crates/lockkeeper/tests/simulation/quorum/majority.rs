@@ -1,0 +1,302 @@
+//! Grants, refusals and releases by majority, and their effect on each node.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Refusal, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use super::{FIVE, Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, outcomes};
+use crate::fixture::{ROUND_TRIP, acquires, locking, ms, releases, secs, timed};
+
+fn busy(time_left: Option<Duration>) -> Error {
+    let name = "a".to_owned();
+    Error::Busy { name, time_left }
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
+    let bed = nodes.bed();
+    let (first, second) = (bed.client(), bed.client());
+    let (guard, took) = timed(first.mutex("a").lock()).await;
+    let guard = guard.unwrap();
+    assert_eq!(took, TWO_ROUNDS);
+    assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
+    let refused = second.mutex("a").try_lock().await.unwrap_err();
+    assert_eq!(refused, busy(Some(secs(30) - TWO_ROUNDS)));
+    assert_eq!(timed(guard.unlock()).await, (Ok(Unlocked::Freed), ROUND_TRIP));
+    bed.nothing_left().await;
+    assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
+}
+
+/// Waiting goes on while any majority of the subscriptions works.
+#[test(paused, model = QUORUMS)]
+async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) {
+    let bed = nodes.bed();
+    let (first, second) = (bed.client(), bed.client());
+    for silent in 0..=nodes.0 {
+        let guard = first.mutex("a").lock().await.unwrap();
+        let waiting = locking(&second.mutex("a"));
+        // By now the waiter's own timer is slow.
+        sleep(secs(5)).await;
+        let lost = second.link.on(Matcher::signals().on_node(silent)).black_hole();
+        let released = Instant::now();
+        guard.unlock().await.unwrap();
+        let (next, granted) = waiting.await.unwrap().unwrap();
+        assert_eq!(granted - released, ROUND_TRIP + TWO_ROUNDS);
+        assert_eq!(lost.times_fired(), u64::from(silent < nodes.0));
+        lost.remove();
+        next.unlock().await.unwrap();
+        bed.nothing_left().await;
+    }
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_refused_attempt_leaves_nothing_behind(nodes: Nodes) {
+    let bed = nodes.bed();
+    let mutex = bed.client().mutex("a");
+    for node in nodes.majority() {
+        bed.node(node).occupy("a", bed.layout, None);
+    }
+    assert_eq!(mutex.try_lock().await.unwrap_err(), busy(None));
+    sleep(ROUND_TRIP).await;
+    assert_eq!(bed.count("a"), nodes.majority().len());
+    let (refused, took) = timed(mutex.clone().wait(ms(100)).lock()).await;
+    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    assert_eq!(took, ms(100));
+    sleep(TWO_ROUNDS).await;
+    assert_eq!(bed.count("a"), nodes.majority().len());
+    nodes.majority().for_each(|node| bed.node(node).remove("a"));
+    let guard = mutex.try_lock().await.unwrap();
+    assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
+}
+
+/// From redisson/redisson#1175.
+#[test(paused, model = QUORUMS)]
+async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
+    let bed = nodes.bed();
+    let client = bed.client();
+    for first in nodes.all() {
+        let name = format!("busy-{first}");
+        for step in nodes.minority() {
+            bed.node((first + step) % nodes.0)
+                .occupy(&name, bed.layout, Some(secs(60)));
+        }
+        let mutex = client.mutex(&name).lease(Lease::fixed(secs(5))).wait(ms(500));
+        let (guard, took) = timed(mutex.lock()).await;
+        assert_eq!(took, TWO_ROUNDS);
+        assert_eq!(guard.unwrap().unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(bed.count(&name), nodes.minority().len());
+    }
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(nodes: Nodes) {
+    let bed = nodes.bed();
+    for (server, ttl) in bed.model.servers().iter().zip([60, 20, 40, 5]) {
+        server.occupy("a", bed.layout, Some(secs(ttl)));
+    }
+    // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
+    let expiry = secs(if nodes.0 == 3 { 40 } else { 20 });
+    let refused = bed.client().mutex("a").try_lock().await.unwrap_err();
+    assert_eq!(refused, busy(Some(expiry - ROUND_TRIP / 2)));
+}
+
+/// Held, majority down, all down. From leandromoreira/redlock-rb#108.
+#[test(paused, model = QUORUMS)]
+async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
+    let bed = nodes.bed();
+    let client = bed.client_from(Keeper::builder().unreachable_after(ms(600)));
+    let _held = bed.client().mutex("held").lock().await.unwrap();
+    let busy = client.mutex("held").wait(ms(200)).lock().await.unwrap_err();
+    assert!(busy.is_contention() && !busy.is_unreachable(), "{busy:?}");
+
+    let lease = Lease::fixed(secs(6));
+    let guard = client.mutex("mine").lease(lease).lock().await.unwrap();
+    let other = client.mutex("other").lease(lease).lock().await.unwrap();
+    nodes.majority().for_each(|node| bed.network.stop(node));
+    let (extended, freed) = tokio::join!(guard.extend(secs(40)), other.unlock());
+    assert_outage(&extended.unwrap_err());
+    let error = freed.unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert_eq!(error.effect(), Effect::Possible);
+    for name in ["held", "free"] {
+        let error = client.mutex(name).try_lock().await.unwrap_err();
+        assert_outage(&error);
+        let outcomes = outcomes(&error);
+        let down = outcomes.iter().map(|said| matches!(said, NodeOutcome::Unreachable(_)));
+        assert!(
+            down.eq(nodes.all().map(|node| nodes.majority().contains(&node))),
+            "{error:?}"
+        );
+        let (ended, took) = timed(client.mutex(name).wait(ms(900)).lock()).await;
+        assert_outage(&ended.unwrap_err());
+        assert_eq!(took, ms(900));
+    }
+    assert_outage(&timed(client.mutex("free").lock()).await.0.unwrap_err());
+    nodes.all().for_each(|node| bed.network.stop(node));
+    assert_outage(&client.mutex("free").try_lock().await.unwrap_err());
+}
+
+#[test(paused)]
+async fn each_node_reports_its_own_outcome() {
+    let bed = FIVE.bed();
+    bed.network.on(acquires("a").on_node(0)).refuse(Refusal::OutOfMemory);
+    bed.network.stop(1);
+    bed.network.freeze(2);
+    bed.node(3).set_items("a", vec!["x".to_owned()]);
+    let error = bed.client().mutex("a").try_lock().await.unwrap_err();
+    use NodeOutcome::{Pending, Refused, Unreachable, WrongKind};
+    assert!(
+        matches!(
+            &*outcomes(&error),
+            [
+                Refused(Refusal::OutOfMemory, _),
+                Unreachable(_),
+                Pending,
+                WrongKind(_),
+                Pending
+            ]
+        ),
+        "{error:?}"
+    );
+    for node in FIVE.all() {
+        assert!(error.to_string().contains(&format!("node {node}")), "{error}");
+    }
+}
+
+/// A guard knows its own deadline, and the release of an expired hold is not retried.
+/// From go-redsync/redsync#72 and mike-marcacci/node-redlock#313.
+#[test(paused, model = QUORUMS)]
+async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
+    let bed = nodes.bed();
+    let (first, second) = (bed.client(), bed.client());
+    for is_taken in [false, true] {
+        let guard = first.mutex("a").lease(Lease::fixed(ms(300))).lock().await.unwrap();
+        // Drift and margin take 35 ms.
+        assert_eq!(
+            timed(guard.lost()).await,
+            (LossReason::DeadlinePassed, ms(265) - TWO_ROUNDS)
+        );
+        assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
+        sleep(ms(40)).await;
+        assert_eq!(bed.count("a"), 0);
+        let next = if is_taken {
+            Some(second.mutex("a").try_lock().await.unwrap())
+        } else {
+            None
+        };
+        let expired = Err(Error::Lost(LossReason::DeadlinePassed));
+        assert_eq!(timed(guard.unlock()).await, (expired, Duration::ZERO));
+        if let Some(next) = next {
+            assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+        }
+    }
+    // The keys vanish before the deadline. The nodes' replies are final.
+    let guard = first.mutex("b").lock().await.unwrap();
+    nodes.all().for_each(|node| bed.node(node).remove("b"));
+    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    sleep(secs(10)).await;
+    assert_eq!(first.traffic("b"), [nodes.0, 0, nodes.0]);
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Nodes) {
+    let bed = nodes.bed();
+    let (first, second) = (bed.client(), bed.client());
+    let guard = first.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
+    assert_eq!(second.force_unlock("a").await, Ok(true));
+    assert_eq!(bed.count("a"), 0);
+    assert_eq!(timed(guard.lost()).await.0, LossReason::GoneOnServer);
+    assert_eq!(first.traffic("a")[..2], [nodes.0; 2], "its first renewal finds out");
+    bed.nothing_left().await;
+    assert_eq!(second.force_unlock("a").await, Ok(false));
+}
+
+#[test(paused, model = QUORUMS)]
+async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: Nodes) {
+    let bed = nodes.bed();
+    let client = bed.client();
+    bed.node(0).occupy("a", bed.layout, Some(secs(60)));
+    let peer = bed.node(0).holder("a").unwrap();
+    let guard = client.mutex("a").lock().await.unwrap();
+    let found = client.inspect("a").await.unwrap();
+    assert_eq!((found.kind, found.layout), (Some(ObjectKind::Mutex), Some(bed.layout)));
+    assert_eq!(
+        Vec::from_iter(found.holders.iter().map(|one| &*one.owner)),
+        [guard.owner()]
+    );
+    assert_eq!(found.token, Some(guard.token()));
+    let seen = found.nodes.iter().map(|node| &*node.1.as_ref().unwrap()[0].owner);
+    assert!(
+        seen.eq(nodes.all().map(|node| if node == 0 { &peer } else { guard.owner() })),
+        "{found:?}"
+    );
+
+    // A lock stored only on a minority has no holder.
+    guard.unlock().await.unwrap();
+    let found = client.inspect("a").await.unwrap();
+    assert!(!found.is_held(), "{found:?}");
+    assert_eq!(found.nodes[0].1.as_ref().unwrap()[0].owner, peer);
+
+    bed.network.stop(1);
+    assert_eq!(client.inspect("a").await.unwrap().nodes[1].1, None);
+}
+
+#[test(paused, model = QUORUMS)]
+async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
+    let bed = nodes.bed();
+    let client = bed.client();
+    let _guard = client.mutex("a").lock().await.unwrap();
+    let report = client.close().await;
+    assert_eq!((report.freed, report.unconfirmed), (vec!["a".to_owned()], vec![]));
+    assert_eq!(bed.count("a"), 0);
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_wait_of_zero_is_one_full_attempt(nodes: Nodes) {
+    let bed = nodes.bed();
+    bed.network.on(acquires("a")).delay_requests(secs(1));
+    let (guard, took) = timed(bed.client().mutex("a").wait(Duration::ZERO).lock()).await;
+    assert_eq!((guard.unwrap().state(), took), (HoldState::Held, secs(1) + TWO_ROUNDS));
+}
+
+#[test(paused, model = QUORUMS)]
+async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
+    let bed = nodes.bed();
+    let client = bed.client();
+    for node in nodes.majority() {
+        bed.node(node).set_items("a", vec!["x".to_owned()]);
+    }
+    let error = client.mutex("a").try_lock().await.unwrap_err();
+    assert!(matches!(error, Error::WrongKind { .. }), "{error:?}");
+    sleep(TWO_ROUNDS).await;
+    assert_eq!(bed.count("a"), nodes.majority().len());
+    assert!(matches!(client.force_unlock("a").await, Err(Error::WrongKind { .. })));
+    // A single wrong key is outvoted and left unchanged.
+    nodes.majority().skip(1).for_each(|node| bed.node(node).remove("a"));
+    let guard = client.mutex("a").lock().await.unwrap();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!((bed.count("a"), bed.node(0).members("a")), (1, vec!["x".to_owned()]));
+}
+
+#[test(paused)]
+async fn an_unlock_counts_what_earlier_requests_freed() {
+    let bed = THREE.bed();
+    let client = bed.client();
+    let guard = client.mutex("a").lock().await.unwrap();
+    // The first round frees node 2, and the second round frees node 1.
+    client.link.on(releases("a").on_node(0)).times(2).refuse_connections();
+    client.link.on(releases("a").on_node(1)).times(1).refuse_connections();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    sleep(ms(100)).await;
+    bed.nothing_left().await;
+
+    // Only two nodes store the lock. One releases it, but its reply is lost.
+    bed.node(2).occupy("a", bed.layout, Some(secs(60)));
+    let guard = client.mutex("a").lock().await.unwrap();
+    client.link.on(releases("a").on_node(0)).swallow_reply_then_reset();
+    // The client cannot know whether this call freed the lock on that node.
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Ended));
+    assert_eq!(bed.count("a"), 1);
+}

@@ -1,0 +1,101 @@
+//! Independent servers, of which a majority decides.
+
+mod absent;
+mod contention;
+mod each_request;
+mod majority;
+mod minority;
+mod renewal;
+mod restarts;
+mod tokens;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Matcher, Rule};
+use lockkeeper::{Error, Layout, NodeOutcome};
+use tokio::time::sleep;
+
+use crate::fixture::{Bed, ROUND_TRIP, releases, secs};
+
+/// One round for the grants, and one to write the token back.
+const TWO_ROUNDS: Duration = ROUND_TRIP.saturating_mul(2);
+
+/// The number of nodes, and the layout.
+#[derive(Clone, Copy, Debug)]
+struct Nodes(usize, Layout);
+
+const THREE: Nodes = Nodes(3, Layout::Redisson);
+const FIVE: Nodes = Nodes(5, Layout::Plain);
+const QUORUMS: [Nodes; 2] = [THREE, FIVE];
+
+impl Nodes {
+    /// Each node has another time, so each grants another token.
+    fn bed(self) -> Bed {
+        let bed = Bed::quorum(self.0, self.1);
+        for (server, ahead) in bed.model.servers().iter().zip(0..) {
+            server.step_clock_forward(secs(ahead));
+        }
+        bed
+    }
+
+    fn all(self) -> Range<usize> {
+        0..self.0
+    }
+
+    /// The first nodes, as many as may fail.
+    fn minority(self) -> Range<usize> {
+        0..self.0 / 2
+    }
+
+    /// The first nodes, as few as decide.
+    fn majority(self) -> Range<usize> {
+        0..self.0 / 2 + 1
+    }
+}
+
+/// The nodes on which `owner` holds `name`.
+fn held_on(bed: &Bed, name: &str, owner: &str) -> Vec<usize> {
+    let servers = bed.model.servers().iter();
+    let holding = servers.filter(|server| server.holder(name).as_deref() == Some(owner));
+    holding.map(|server| server.node()).collect()
+}
+
+/// Narrows a matcher to some nodes.
+fn on(nodes: Range<usize>, calls: Matcher) -> Matcher {
+    calls.when(move |call| nodes.contains(&call.node))
+}
+
+/// Deletes a lock and its grant record from one node.
+fn forget(bed: &Bed, node: usize, name: &str) {
+    bed.node(node).remove(name);
+    bed.node(node).remove(&format!("lockkeeper_token:{{{name}}}"));
+}
+
+/// Lets a held acquire reach node 0 after the release. Asserts that it is granted there, and then revoked.
+async fn assert_late_grant_is_revoked(bed: &Bed, late: Rule) {
+    let repeats = bed.network.on(releases("a")).hold_requests();
+    sleep(ROUND_TRIP).await;
+    late.release();
+    sleep(ROUND_TRIP).await;
+    assert_eq!((bed.count("a"), bed.node(0).exists("a")), (1, true));
+    repeats.release();
+    bed.nothing_left().await;
+}
+
+fn write_backs(name: &str) -> Matcher {
+    Matcher::kind(CallKind::RaiseToken).named(name)
+}
+
+/// What each node said to a step that found no majority.
+fn outcomes(error: &Error) -> Vec<NodeOutcome> {
+    let Error::NoQuorum { needed, nodes, .. } = error else {
+        panic!("{error:?}")
+    };
+    assert_eq!(*needed, nodes.len() / 2 + 1);
+    nodes.iter().map(|(_, outcome)| outcome.clone()).collect()
+}
+
+fn assert_outage(error: &Error) {
+    assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
+}

@@ -1,0 +1,139 @@
+//! Upgrades and downgrades of a read-write lock that are lost, cancelled or overtaken.
+
+use lockkeeper::simulation::{Matcher, ModelOptions};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Scope, Unlocked};
+use tokio::time::sleep;
+
+use super::{bed, nothing_is_left_of};
+use crate::fixture::{ROUND_TRIP, acquires, ms, renewals, secs, soon, spawn};
+
+#[derive(Clone, Copy, Debug)]
+enum Conversion {
+    Upgrade,
+    Downgrade,
+}
+
+use Conversion::{Downgrade, Upgrade};
+
+impl Conversion {
+    fn requests(self) -> Matcher {
+        acquires("a").containing(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// A lost reply makes the client revoke the old owner id after the next conversion, repeatedly and for one response
+/// limit. Converting back meanwhile must not reuse that id.
+#[test(paused)]
+async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
+    let bed = bed();
+    let (client, other) = (bed.client(), bed.client().rwlock("a"));
+    let reader = client.rwlock("a").read().await.unwrap();
+    let lost = client.link.on(Upgrade.requests()).swallow_reply_then_reset();
+    let writer = reader.try_upgrade().await.unwrap();
+    assert_eq!(lost.times_fired(), 1);
+    let writer = writer.downgrade().await.unwrap().try_upgrade().await.unwrap();
+    for _ in 0..300 {
+        let second = other.try_write().await;
+        assert!(
+            matches!(second, Err(Error::Busy { .. })),
+            "{second:?} beside {writer:?}"
+        );
+        sleep(ms(10)).await;
+    }
+    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    nothing_is_left_of(&bed, "a").await;
+}
+
+/// Without a reply the client cannot know which hold it has. It relies on neither and releases both.
+#[test(paused, model = [Upgrade, Downgrade])]
+async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
+    let bed = bed();
+    let options = ModelOptions {
+        response_limit: ms(200),
+        ..ModelOptions::default()
+    };
+    let client = bed.client_with(Keeper::builder().unreachable_after(ms(600)), options);
+    let lock = client.rwlock("a");
+    let unanswered = client.link.on(conversion.requests()).hold_replies();
+    let error = match conversion {
+        Upgrade => {
+            let (reader, error) = lock.read().await.unwrap().try_upgrade().await.unwrap_err();
+            assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
+            error
+        }
+        Downgrade => lock.write().await.unwrap().downgrade().await.unwrap_err(),
+    };
+    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    unanswered.release();
+    nothing_is_left_of(&bed, "a").await;
+    let report = soon("all clean-up", client.close()).await;
+    assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
+}
+
+/// The caller is cancelled while the request or its reply is in flight.
+#[test(paused, model = [Upgrade, Downgrade])]
+async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
+    let bed = bed();
+    let lock = bed.client().rwlock("a");
+    for has_run in [true, false] {
+        let faults = bed.network.on(conversion.requests());
+        let held_back = if has_run {
+            faults.hold_replies()
+        } else {
+            faults.hold_requests()
+        };
+        let converted = lock.clone();
+        let call = spawn(async move {
+            match conversion {
+                Upgrade => drop(converted.read().await.unwrap().try_upgrade().await),
+                Downgrade => drop(converted.write().await.unwrap().downgrade().await),
+            }
+        });
+        held_back.fired().await;
+        call.abort();
+        assert!(call.await.unwrap_err().is_cancelled());
+        // The release does not wait for the delayed traffic. A late request finds nothing to convert.
+        nothing_is_left_of(&bed, "a").await;
+        held_back.release();
+        nothing_is_left_of(&bed, "a").await;
+    }
+    assert_eq!(lock.try_write().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+}
+
+/// A read renewal that fails because the hold was just upgraded is not a loss.
+#[test(paused)]
+async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
+    let bed = bed();
+    let lock = bed.client().rwlock("a").lease(Lease::renewed(secs(3)));
+    let reader = lock.read().await.unwrap();
+    let stale = reader.handle();
+    let crossing = bed.network.on(renewals("a")).nth(1).hold_requests();
+    crossing.fired().await;
+    let answers = bed.network.on(Upgrade.requests()).hold_replies();
+    let upgrading = spawn(reader.try_upgrade());
+    answers.fired().await;
+    // Now the renewal finds no reader, while the upgrade is not answered yet.
+    crossing.release();
+    sleep(ROUND_TRIP * 2).await;
+    assert_eq!(stale.state(), HoldState::Held);
+    answers.release();
+    let writer = upgrading.await.unwrap().unwrap();
+    assert_eq!(writer.state(), HoldState::Held);
+    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    nothing_is_left_of(&bed, "a").await;
+}
+
+/// The upgrade ends the read hold, so no other guard may join that hold meanwhile.
+#[test(paused)]
+async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
+    let bed = bed();
+    let (lock, scope) = (bed.client().rwlock("a"), Scope::new());
+    let reader = scope.read(&lock).await.unwrap();
+    let answers = bed.network.on(Upgrade.requests()).hold_replies();
+    let upgrading = spawn(reader.try_upgrade());
+    answers.fired().await;
+    let refused = scope.read(&lock).await.unwrap_err();
+    assert!(refused.to_string().contains("during its upgrade"), "{refused}");
+    answers.release();
+    assert_eq!(upgrading.await.unwrap().unwrap().unlock().await, Ok(Unlocked::Freed));
+}

@@ -1,0 +1,107 @@
+//! The election, when requests, replies and messages are lost.
+
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use super::{bed, nothing_is_left_of};
+use crate::fixture::{ROUND_TRIP, acquires, ms, releases, soon, spawn, timed};
+
+#[test(paused)]
+async fn a_lost_reply_costs_no_term() {
+    let bed = bed();
+    let (client, other) = (bed.client_within(ms(200)), bed.client());
+    let mut observation = other.election("lost").observe();
+    assert_eq!(observation.changed().await, Ok(None));
+    client.link.on(acquires("lost")).swallow_reply_then_reset();
+    let election = client.election("lost").candidate("one");
+    let (leadership, leader) = tokio::join!(election.campaign(), observation.changed());
+    let leadership = leadership.unwrap();
+    assert_eq!(
+        leader.unwrap().unwrap().term,
+        leadership.token(),
+        "the repeat got the same term"
+    );
+    client.link.on(releases("lost")).nth(1).black_hole();
+    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(client.traffic("lost"), [2, 0, 2]);
+    assert_eq!(timed(observation.changed()).await, (Ok(None), ROUND_TRIP));
+    drop(observation);
+    nothing_is_left_of(&bed, "lost").await;
+}
+
+#[test(paused)]
+async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
+    let bed = bed();
+    let (client, other) = (bed.client(), bed.client().election("gone"));
+    let held_back = client.link.on(acquires("gone")).hold_replies();
+    let election = client.election("gone");
+    let call = spawn(async move { election.campaign().await.map(drop) });
+    held_back.fired().await;
+    assert!(other.leader().await.unwrap().is_some(), "elected, and nobody knows");
+    call.abort();
+    assert!(call.await.unwrap_err().is_cancelled());
+    sleep(ROUND_TRIP).await;
+    held_back.release();
+    assert_eq!(other.try_campaign().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+    nothing_is_left_of(&bed, "gone").await;
+}
+
+#[test(paused)]
+async fn a_lost_message_costs_one_recheck() {
+    let (bed, recheck) = (bed(), ms(600));
+    let client = bed.client_from(Keeper::builder().recheck(recheck));
+    let leadership = bed.client().election("unheard").campaign().await.unwrap();
+    let mut observation = client.election("unheard").observe();
+    assert_eq!(observation.changed().await.unwrap().unwrap().term, leadership.token());
+    let observing = spawn(async move { observation.changed().await });
+    bed.somebody_listens("unheard").await;
+    bed.server().remove("unheard");
+    assert_eq!(soon("the vacancy", observing).await.unwrap(), Ok(None));
+    let [.., before, last] = &*client.link.calls(&Matcher::requests()) else {
+        panic!("fewer than two queries")
+    };
+    // A pause has up to a tenth of jitter.
+    let pause = last.at - before.at - ROUND_TRIP;
+    assert!((recheck..=recheck + recheck / 10).contains(&pause), "{pause:?}");
+}
+
+#[test(paused)]
+async fn an_observation_outlives_an_outage_and_reports_it() {
+    let bed = bed();
+    let client = bed.client_from(Keeper::builder().unreachable_after(ms(800)));
+    let mut observation = client.election("outage").observe();
+    assert_eq!(observation.changed().await, Ok(None));
+    let refusing = client.link.on(Matcher::any()).refuse_connections();
+    bed.server().drop_subscribers();
+    let error = soon("the outage", observation.changed()).await.unwrap_err();
+    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    let leadership = bed.client().election("outage").campaign().await.unwrap();
+    refusing.remove();
+    let missed = soon("what was missed", observation.changed()).await;
+    assert_eq!(missed.unwrap().unwrap().term, leadership.token());
+}
+
+/// A leader that is cut off stops by its own clock before the next one leads.
+#[test(paused)]
+async fn a_cut_leader_stops_before_the_next_one_leads() {
+    let (bed, lease, began) = (bed(), ms(1_500), Instant::now());
+    let (client, other) = (bed.client(), bed.client().election("cut"));
+    let election = client.election("cut").lease(Lease::renewed(lease));
+    let leadership = election.campaign().await.unwrap();
+    let campaigning = spawn(async move { other.campaign().await });
+    client.link.partition();
+    let reason = soon("the loss", leadership.lost()).await;
+    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    // Drift and margin take 167 ms.
+    assert_eq!(began.elapsed(), lease - ms(167));
+    assert_eq!(leadership.state(), HoldState::Lost(reason.clone()));
+    let next = soon("the next leader", campaigning).await.unwrap().unwrap();
+    // The candidate's timer follows the key's TTL, and adds a millisecond.
+    assert_eq!(began.elapsed(), lease + ms(1) + ROUND_TRIP * 2);
+    assert!(next.token() > leadership.token());
+    client.link.heal();
+    assert_eq!(leadership.unlock().await, Err(Error::Lost(reason)));
+    assert_eq!(client.inspect("cut").await.unwrap().holders[0].owner, next.owner());
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+}

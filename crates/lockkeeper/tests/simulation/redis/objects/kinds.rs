@@ -1,0 +1,171 @@
+//! Different lock kinds and wait strategies on one name exclude each other, and none starves.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, Layout, Mutex, ObjectKind, Polling};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::bed;
+use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, ms, secs, soon, spawn, timed, until};
+
+const NAME: &str = "shared";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Ordinary,
+    Fair,
+    Fenced,
+    Several,
+    Spinning,
+}
+
+const KINDS: [Kind; 5] = [Kind::Ordinary, Kind::Fair, Kind::Fenced, Kind::Several, Kind::Spinning];
+
+impl Kind {
+    async fn lock(self, keeper: Keeper) -> Box<dyn Send> {
+        let mutex = match self {
+            Self::Ordinary => keeper.mutex(NAME),
+            Self::Fair => keeper.fair_mutex(NAME),
+            Self::Fenced => keeper.fenced_mutex(NAME),
+            Self::Spinning => keeper.spin_mutex(NAME),
+            Self::Several => return Box::new(keeper.multi_mutex([NAME, "another"]).lock().await.unwrap()),
+        };
+        Box::new(mutex.lock().await.unwrap())
+    }
+}
+
+#[test(paused, model = KINDS)]
+async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
+    for wanted in KINDS {
+        let bed = bed();
+        let (holder, waiter) = (bed.client(), bed.client());
+        let guard = held.lock(holder.keeper.clone()).await;
+        let waiting = spawn(wanted.lock(waiter.keeper.clone()));
+        sleep(ms(20)).await;
+        assert!(!waiting.is_finished(), "two holders at once");
+        drop(guard);
+        let (granted, took) = timed(waiting).await;
+        granted.unwrap();
+        // The release and its signal take one round trip. A waiter that gets no hand-off needs another.
+        let most = if wanted == Kind::Spinning {
+            ms(50)
+        } else {
+            ROUND_TRIP * 2
+        };
+        assert!(took <= most, "{wanted:?} behind {held:?}: {took:?}");
+    }
+}
+
+/// From redisson/redisson#4023.
+#[test(paused, model = LAYOUTS)]
+async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
+    let bed = Bed::new(layout);
+    bed.server().set_items(NAME, vec!["data".to_owned()]);
+    let mutex = bed.client().mutex(NAME);
+    for mutex in [mutex.clone().wait(ms(300)), mutex] {
+        let (refused, took) = timed(mutex.lock()).await;
+        let Err(Error::WrongKind { wanted, .. }) = refused else {
+            panic!("{refused:?}")
+        };
+        assert_eq!((wanted, took), (ObjectKind::Mutex, ROUND_TRIP));
+    }
+}
+
+/// Processes that hold the lock for 20 ms each in turn, until the set is dropped.
+async fn crowd(bed: &Bed, processes: usize) -> JoinSet<()> {
+    let holding = (0..processes).map(|_| hold_again_and_again(bed.client().mutex(NAME), ms(20)));
+    let crowd = holding.collect();
+    bed.somebody_listens(NAME).await;
+    crowd
+}
+
+async fn hold_again_and_again(mutex: Mutex, hold: Duration) {
+    for _ in 0..100_000 {
+        let guard = mutex.lock().await.unwrap();
+        sleep(hold).await;
+        guard.unlock().await.unwrap();
+    }
+}
+
+/// A polling waiter gets the lock although the queue is never empty.
+#[test(paused)]
+async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
+    let bed = bed();
+    let _crowd = crowd(&bed, 5).await;
+    let client = bed.client();
+    for (way, mutex) in [
+        ("a spin mutex", client.spin_mutex(NAME)),
+        ("a mutex that polls", client.mutex(NAME).polling(Polling::every(ms(40)))),
+    ] {
+        for _ in 0..5 {
+            soon(way, mutex.lock()).await.unwrap().unlock().await.unwrap();
+            sleep(ms(100)).await;
+        }
+    }
+    let mutex = client.mutex(NAME);
+    let trying = async {
+        for _ in 0..5 {
+            while mutex.try_lock().await.is_err() {
+                sleep(ms(10)).await;
+            }
+        }
+    };
+    soon("five turns by trying", trying).await;
+}
+
+/// Without yields the lock would be free only for a round trip, because each release wakes a waiter.
+#[test(paused)]
+async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
+    let bed = Bed::new(Layout::Plain);
+    let _crowd = crowd(&bed, 4).await;
+    let server = bed.server();
+    for _ in 0..3 {
+        let mut free_for = Duration::ZERO;
+        until("a yield", || {
+            free_for = if server.exists(NAME) {
+                Duration::ZERO
+            } else {
+                free_for + ms(1)
+            };
+            free_for > ROUND_TRIP * 2
+        })
+        .await;
+        server.occupy(NAME, Layout::Plain, Some(secs(60)));
+        sleep(ms(20)).await;
+        server.remove(NAME);
+        let ((), took) = timed(until("a waiter's hold", || server.exists(NAME))).await;
+        // Waiters in this layout poll ten times a second, with a tenth of jitter.
+        assert!(took <= ms(110) + ROUND_TRIP, "{took:?}");
+    }
+}
+
+/// On the embedded engine no time passes between a release and the next acquire, so only a yield lets a poller in.
+#[test(paused)]
+async fn pollers_get_their_turns_however_long_the_holds_are() {
+    // Processes, their tasks, and whether those poll too.
+    let crowds = [(1, 1, false), (1, 3, false), (1, 3, true), (4, 1, false), (4, 2, true)];
+    for layout in LAYOUTS {
+        for (processes, tasks, polls) in crowds {
+            for hold in [3, 70, 2_000].map(ms) {
+                let keeper = Keeper::embedded();
+                let mut crowd = JoinSet::new();
+                for peer in (0..processes).map(|_| keeper.embedded_peer().unwrap()) {
+                    let mutex = if polls { peer.spin_mutex(NAME) } else { peer.mutex(NAME) };
+                    for mutex in vec![mutex.layout(layout); tasks] {
+                        crowd.spawn(hold_again_and_again(mutex, hold));
+                    }
+                }
+                let spinning = keeper.spin_mutex(NAME).layout(layout);
+                for _ in 0..3 {
+                    sleep(hold * 2).await;
+                    let turn = spinning.clone().wait(secs(40) + hold * 200).lock().await;
+                    assert!(
+                        turn.is_ok(),
+                        "{layout:?} {processes} {tasks} {polls} {hold:?}: {turn:?}"
+                    );
+                }
+            }
+        }
+    }
+}

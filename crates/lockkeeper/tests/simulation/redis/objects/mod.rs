@@ -1,0 +1,39 @@
+//! The objects other than the mutex, on one server.
+
+mod barrier;
+mod conversions;
+mod cooldown;
+mod election;
+mod fair;
+mod kinds;
+mod latch;
+mod rwlock;
+mod semaphores;
+mod sets;
+
+use lockkeeper::Layout;
+use lockkeeper::simulation::{CallKind, Matcher};
+use tokio::time::sleep;
+
+use crate::fixture::{Bed, ROUND_TRIP};
+
+/// Most objects have only this layout.
+fn bed() -> Bed {
+    Bed::new(Layout::Redisson)
+}
+
+/// Requests on `name` that neither acquire nor release.
+fn operations(name: &str) -> Matcher {
+    Matcher::kind(CallKind::Operate).named(name)
+}
+
+/// Asserts that after a few round trips `name` is free, no subscription remains, and each other key expires.
+async fn nothing_is_left_of(bed: &Bed, name: &str) {
+    sleep(ROUND_TRIP * 3).await;
+    let server = bed.server();
+    assert_eq!(server.channels(), [""; 0]);
+    for key in server.keys() {
+        assert!(key != name && server.ttl(&key).is_some(), "{key} is left");
+        assert!(!key.contains("rwlock_timeout"), "{key} is left");
+    }
+}

@@ -1,0 +1,65 @@
+//! The renewal of readers and writers.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
+use tokio::time::sleep;
+
+use super::{bed, nothing_is_left_of};
+use crate::fixture::{ms, soon};
+
+const LEASE: Duration = ms(600);
+
+/// The last release stops the renewal, however often the caller re-entered. From redisson/redisson#7272.
+#[test(paused)]
+async fn nothing_is_renewed_after_the_last_release() {
+    for writes in [false, true] {
+        let (bed, scope) = (bed(), Scope::new());
+        let client = bed.client();
+        let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
+        let writer = if writes {
+            Some(scope.write(&lock).await.unwrap())
+        } else {
+            None
+        };
+        let readers = [scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap()];
+        sleep(LEASE / 2).await;
+        if let Some(writer) = writer {
+            writer.unlock().await.unwrap();
+        }
+        for reader in readers {
+            reader.unlock().await.unwrap();
+        }
+        assert_eq!(client.traffic("a"), [1, 1, 1]);
+        nothing_is_left_of(&bed, "a").await;
+        sleep(LEASE * 3).await;
+        assert_eq!(client.traffic("a"), [1, 1, 1]);
+    }
+}
+
+/// After a flush, readers and writers learn of their loss at their next renewal, and new holds are renewed.
+#[test(paused)]
+async fn a_flush_while_held_is_reported() {
+    let bed = bed();
+    let (client, other) = (bed.client(), bed.client().rwlock("a"));
+    let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
+    for _ in 0..2 {
+        bed.network.clear_log();
+        let reader = lock.read().await.unwrap();
+        bed.server().flush();
+        assert_eq!(soon("the loss", reader.lost()).await, LossReason::GoneOnServer);
+        assert_eq!(reader.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+        let writer = lock.write().await.unwrap();
+        bed.server().flush();
+        assert_eq!(soon("the loss", writer.lost()).await, LossReason::GoneOnServer);
+        assert_eq!(writer.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+        assert_eq!(client.traffic("a")[..2], [2, 2]);
+        let reader = lock.read().await.unwrap();
+        for _ in 0..30 {
+            sleep(LEASE / 10).await;
+            assert!(matches!(other.try_write().await, Err(Error::Busy { .. })));
+            assert_eq!(reader.state(), HoldState::Held);
+        }
+        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    }
+}

@@ -1,0 +1,234 @@
+//! Semaphores and latches with network faults and dying holders.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
+use lockkeeper::{Error, HoldState, LatchEnd, Lease, LossReason, Semaphore, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use super::{bed, operations};
+use crate::fixture::{Bed, ROUND_TRIP, ms, releases, secs, spawn, timed};
+
+/// Returns the available and the held permits. Their sum must equal the configured total.
+async fn counts(semaphore: &Semaphore) -> (i64, i64) {
+    let available = semaphore.available_permits().await.unwrap();
+    (available, semaphore.acquired_permits().await.unwrap())
+}
+
+/// Sets the permits of the semaphore "leased" and of the counting semaphore "plain", as another process.
+async fn both_with(bed: &Bed, permits: u32) -> (Semaphore, lockkeeper::CountingSemaphore) {
+    let other = bed.client();
+    let (leased, plain) = (other.semaphore("leased"), other.counting_semaphore("plain"));
+    leased.try_set_permits(permits).await.unwrap();
+    plain.try_set_permits(permits).await.unwrap();
+    (leased, plain)
+}
+
+/// Many names under load, of both kinds. A missed signal would cost a re-check of 30 s. From redisson/redisson#3573.
+#[test(paused)]
+async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
+    const NAMES: usize = 100;
+    let bed = bed();
+    let clients = [bed.client(), bed.client()];
+    let leased = |client: usize, name: usize| clients[client % 2].semaphore(format!("leased {name}"));
+    let plain = |client: usize, name: usize| clients[client % 2].counting_semaphore(format!("plain {name}"));
+    for name in 0..NAMES {
+        leased(0, name).try_set_permits(1).await.unwrap();
+        plain(0, name).try_set_permits(1).await.unwrap();
+    }
+    bed.network
+        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(0..3)))));
+    let workers = (0..50).map(async |worker| {
+        for round in 0..12 {
+            // A few names are hot, so that there is something to wait for.
+            let name = (worker * 7 + round * 13) % if round % 3 == 0 { NAMES } else { 5 };
+            if (worker + round) % 2 == 0 {
+                leased(worker, name).acquire().await.unwrap().unlock().await.unwrap();
+            } else {
+                plain(worker, name).acquire(1).await.unwrap();
+                plain(worker, name).release(1).await.unwrap();
+            }
+        }
+    });
+    let (_, took) = timed(join_all(workers)).await;
+    assert!(took < secs(1), "{took:?}");
+    for name in 0..NAMES {
+        assert_eq!(counts(&leased(1, name)).await, (1, 0));
+        assert_eq!(plain(1, name).available_permits().await, Ok(1));
+    }
+    assert_eq!(bed.server().channels(), [""; 0]);
+}
+
+/// A release message arrives long after the waiter went back to sleep. From redisson/redisson#3573.
+#[test(paused)]
+async fn a_late_message_still_wakes_the_waiter() {
+    let (bed, delay) = (bed(), ms(300));
+    let ((leased, plain), waiter) = (both_with(&bed, 1).await, bed.client());
+    let permit = leased.acquire().await.unwrap();
+    plain.acquire(1).await.unwrap();
+    waiter.link.on(Matcher::signals()).delay_replies(delay);
+    let (waiting_leased, waiting_plain) = (waiter.semaphore("leased"), waiter.counting_semaphore("plain"));
+    let releasing = async {
+        sleep(ms(100)).await;
+        let (freed, released) = tokio::join!(permit.unlock(), plain.release(1));
+        (freed.unwrap(), released.unwrap())
+    };
+    let (permit, number, _) = tokio::join!(
+        timed(waiting_leased.acquire()),
+        timed(waiting_plain.acquire(1)),
+        releasing
+    );
+    let woken = ms(100) + delay + ROUND_TRIP * 2;
+    assert_eq!((permit.0.map(drop), permit.1), (Ok(()), woken));
+    assert_eq!(number, (Ok(()), woken));
+}
+
+/// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
+#[test(paused)]
+async fn a_zero_wait_succeeds_on_a_slow_network() {
+    let (bed, zero) = (bed(), Duration::ZERO);
+    let (leased, plain) = both_with(&bed, 1).await;
+    let slow = bed.network.on(Matcher::requests()).delay_replies(secs(1));
+    let permit = leased.clone().wait(zero).acquire().await.unwrap();
+    plain.wait(zero).acquire(1).await.unwrap();
+    assert_eq!(bed.client().latch("open").limit(zero).wait().await, Ok(LatchEnd::Open));
+    let refused = bed.client().semaphore("leased").wait(zero).acquire().await;
+    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    assert_eq!(slow.times_fired(), 4);
+    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// The connection breaks after the server stored the permit, but before the reply. From apache/curator#855.
+#[test(paused)]
+async fn a_lost_reply_costs_no_permit() {
+    let bed = bed();
+    let ((leased, plain), client) = (both_with(&bed, 2).await, bed.client());
+    for name in ["leased", "plain"] {
+        let acquires = Matcher::kind(CallKind::Acquire).named(name);
+        client.link.on(acquires).times(2).swallow_reply_then_reset();
+    }
+    // The retry uses the same ids and gets the first request's result.
+    let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
+    client.counting_semaphore("plain").acquire(2).await.unwrap();
+    sleep(secs(5)).await;
+    assert_eq!([client.traffic("leased"), client.traffic("plain")], [[3, 0, 0]; 2]);
+    assert_eq!(
+        (counts(&leased).await, plain.available_permits().await),
+        ((0, 2), Ok(0))
+    );
+    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    plain.release(2).await.unwrap();
+    assert_eq!(
+        (counts(&leased).await, plain.available_permits().await),
+        ((2, 0), Ok(2))
+    );
+}
+
+/// The caller is cancelled after the server granted the permits. From apache/curator#855.
+#[test(paused)]
+async fn a_cancelled_acquire_releases_its_permits() {
+    let bed = bed();
+    let ((leased, plain), client) = (both_with(&bed, 2).await, bed.client());
+    let held_back = client.link.on(Matcher::kind(CallKind::Acquire)).hold_replies();
+    let (one, other) = (client.semaphore("leased"), client.counting_semaphore("plain"));
+    let call = spawn(async move { drop(tokio::join!(one.acquire_many(2), other.acquire(2))) });
+    held_back.fired_times(2).await;
+    assert_eq!(
+        (counts(&leased).await, plain.available_permits().await),
+        ((0, 2), Ok(0))
+    );
+    call.abort();
+    assert!(call.await.unwrap_err().is_cancelled());
+    sleep(ROUND_TRIP).await;
+    assert_eq!(
+        (counts(&leased).await, plain.available_permits().await),
+        ((2, 0), Ok(2))
+    );
+    held_back.release();
+    sleep(secs(5)).await;
+    assert_eq!(
+        (counts(&leased).await, plain.available_permits().await),
+        ((2, 0), Ok(2))
+    );
+}
+
+#[test(paused)]
+async fn a_lost_reply_counts_down_once() {
+    let bed = bed();
+    let (client, other) = (bed.client(), bed.client().latch("lost"));
+    other.try_set_count(3).await.unwrap();
+    for left in (0..3).rev() {
+        let lost = client.link.on(operations("lost")).swallow_reply_then_reset();
+        assert_eq!(client.latch("lost").count_down().await, Ok(left));
+        assert_eq!((lost.times_fired(), other.count().await), (1, Ok(left)));
+    }
+}
+
+/// The permits of dead holders become available when their leases expire. From redisson/redisson#4462.
+#[test(paused)]
+async fn permits_of_dead_holders_return_within_a_lease() {
+    let (bed, lease) = (bed(), ms(1_500));
+    let (semaphore, _) = both_with(&bed, 3).await;
+    let (clients, began) = ([(); 3].map(|()| bed.client()), Instant::now());
+    let permits = join_all(clients.iter().map(async |client| {
+        let permit = client.semaphore("leased").lease(Lease::renewed(lease)).acquire().await;
+        client.link.partition();
+        permit.unwrap()
+    }))
+    .await;
+    assert_eq!(counts(&semaphore).await, (0, 3));
+    let all = semaphore.acquire_many(3).await.unwrap();
+    assert_eq!(began.elapsed(), lease + ms(1) + ROUND_TRIP * 2);
+    for permit in &permits {
+        let state = permit.state();
+        assert!(
+            matches!(state, HoldState::Lost(LossReason::RenewalFailed(_))),
+            "{state:?}"
+        );
+    }
+    // Late releases from the former holders change nothing.
+    bed.network.heal_all();
+    bed.network.clear_log();
+    drop(permits);
+    sleep(secs(5)).await;
+    assert!(clients.iter().all(|client| client.traffic("leased")[2] > 0));
+    assert_eq!(counts(&semaphore).await, (0, 3));
+    assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(counts(&semaphore).await, (3, 0));
+}
+
+/// A release whose reply is lost is retried, and returns the permits only once. From apache/curator#855.
+#[test(paused, model = [Fault::ResetAfterRequest, Fault::ResetInsteadOfReply])]
+async fn a_lost_release_takes_effect_once(fault: Fault) {
+    let bed = bed();
+    let ((semaphore, _), client) = (both_with(&bed, 2).await, bed.client());
+    let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
+    client.link.on(releases("leased")).nth(1).inject(fault);
+    assert_eq!(permit.unlock().await, Ok(Unlocked::Ended));
+    assert_eq!(
+        (client.traffic("leased"), counts(&semaphore).await),
+        ([1, 0, 2], (2, 0))
+    );
+}
+
+/// Objects that are used once with a TTL leave no permanent keys. From redisson/redisson#4100.
+#[test(paused)]
+async fn names_used_once_leave_only_keys_that_end() {
+    let bed = bed();
+    let (client, server) = (bed.client(), bed.server());
+    let semaphore = client.semaphore("once").lease(Lease::fixed(ms(100)));
+    semaphore.try_set_permits_for(2, ms(800)).await.unwrap();
+    let _permit = semaphore.acquire().await.unwrap();
+    let latch = client.latch("latch");
+    latch.try_set_count(1).await.unwrap();
+    latch.count_down().await.unwrap();
+    client.link.crash();
+    for key in server.keys() {
+        assert!(server.ttl(&key).is_some(), "{key} never ends");
+    }
+    sleep(ms(800)).await;
+    let mut left = server.keys();
+    left.retain(|key| key.contains("once") && !key.starts_with("lockkeeper_result:"));
+    assert_eq!(left, [""; 0]);
+}
