@@ -37,6 +37,12 @@ pub(crate) enum Cause {
     Late,
     /// The owner id is being released, so the engine did not send this acquire. A new owner id may succeed.
     Revoked,
+    /// The reply was lost, and so was the session that could have shown its result. No retry can learn more.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "zookeeper", feature = "postgres")),
+        expect(dead_code)
+    )]
+    ResultLost,
     /// TLS failed, usually because one side rejected the other's certificate.
     Tls(TlsFault, String),
     /// The server replied with an error.
@@ -141,7 +147,7 @@ impl StepError {
             Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => true,
             Cause::Refused(refusal, _) => refusal.is_transient(),
             Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
-            Cause::Unconfirmed { .. } | Cause::Lease(_) => false,
+            Cause::Unconfirmed { .. } | Cause::Lease(_) | Cause::ResultLost => false,
             Cause::NoQuorum(none) => may_find_a_quorum(&none.nodes, none.needed),
         }
     }
@@ -189,6 +195,9 @@ impl StepError {
             Cause::Backlog => unreachable("too slow: earlier requests of this keeper are still queued".to_owned()),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
             Cause::Revoked => unreachable("the attempt was rolled back after a part of it was granted".to_owned()),
+            Cause::ResultLost => {
+                unreachable("the reply was lost, and the session ended before the result could be read".to_owned())
+            }
             Cause::Tls(fault, detail) => Error::Tls {
                 fault: fault.as_str(),
                 detail,

@@ -51,6 +51,7 @@ impl<'a> NodeTally<'a> {
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("answer", *silence)),
             Cause::Late | Cause::Revoked | Cause::Backlog => NodeOutcome::Unreachable("too slow".to_owned()),
+            Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());

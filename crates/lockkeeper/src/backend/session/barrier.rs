@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::draft::{DraftOutcome, LocalSeat, RecordDraft};
+use super::draft::{DraftOutcome, LocalSeat, LocalWaiters, RecordDraft};
 use super::record::RecordFields;
 use super::snapshot::{Entry, Role, Snapshot, malformed};
 use super::store::MAX_ENTRIES_PER_COMMIT;
@@ -133,6 +133,13 @@ impl CurrentRound {
             (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
             (BarrierAction::Leave, None) => ParticipantState::Left,
             (_, None) => ParticipantState::Broken,
+            // The others must not wait for a participant that is told of a break.
+            (_, Some(LocalSeat { seat, entry: None, .. })) => {
+                if self.barrier.end_of(*seat).is_none() {
+                    self.break_round();
+                }
+                ParticipantState::Broken
+            }
             (_, Some(local)) => self.proceed(draft, action, participant, local.seat),
         };
         if has_ended(state) {
@@ -158,7 +165,7 @@ impl CurrentRound {
         self.arrived += 1;
         let entry = Owner::from_text(&format!("{}:{round}", participant.as_str()));
         draft.joining.push(entry.clone());
-        let caller = Arc::downgrade(&step.requests);
+        let (entry, caller) = (Some(entry), Arc::downgrade(&step.requests));
         let local = LocalSeat { seat, entry, caller };
         draft.waiters.seats.insert(participant.clone(), local);
         if !is_last {
@@ -205,6 +212,16 @@ impl CurrentRound {
     fn dismiss(&mut self, broken: bool) {
         (self.barrier.broken, self.barrier.acting) = (broken, None);
         (self.arrived, self.has_lost_participant) = (0, false);
+    }
+}
+
+/// Records an arrival that may or may not have been stored. One that was to get no seat is simply repeated.
+pub(super) fn doubt_arrival(waiters: &mut LocalWaiters, arrival: &Operation, state: ParticipantState) {
+    use ParticipantState::{Acting, Opened, Waiting};
+    if let Waiting { seat, .. } | Acting(seat) | Opened(seat) = state {
+        let (entry, caller) = (None, Arc::downgrade(&arrival.requests));
+        let seats = waiters.seats.entry(arrival.idempotency_key.clone());
+        seats.or_insert(LocalSeat { seat, entry, caller });
     }
 }
 

@@ -43,7 +43,8 @@ pub(super) struct LocalWaiters {
 #[derive(Clone)]
 pub(super) struct LocalSeat {
     pub(super) seat: BarrierSeat,
-    pub(super) entry: Owner,
+    /// `None` if it is unknown whether the arrival was stored, because its reply was lost with its session.
+    pub(super) entry: Option<Owner>,
     /// Lives as long as the participant can send steps.
     pub(super) caller: Weak<InFlightRequests>,
 }
@@ -51,7 +52,7 @@ pub(super) struct LocalSeat {
 impl LocalWaiters {
     /// The owner ids of the entries that are still needed.
     pub(super) fn entries(&self) -> HashSet<&Owner> {
-        let seats = self.seats.values().map(|seat| &seat.entry);
+        let seats = self.seats.values().filter_map(|seat| seat.entry.as_ref());
         seats.chain(&self.latch_entry).collect()
     }
 }

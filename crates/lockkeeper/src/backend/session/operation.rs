@@ -28,7 +28,7 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
-use crate::engine::{Action, BarrierAction, Cause, InFlightRequests, Operation, Outcome, ParticipantState, StepError};
+use crate::engine::{Action, BarrierAction, Cause, InFlightRequests, Operation, Outcome, StepError};
 use crate::error::Effect;
 
 /// How often the task checks for callers that have gone, and retries a failed clean-up.
@@ -321,8 +321,15 @@ impl RecordWriter {
                 }
             }
             Some(write) if !self.engine.is_alive(&*write.session) => {
-                for (operation, _) in write.outcomes {
-                    self.keep(&operation, unknown_outcome(operation.action));
+                for (operation, outcome) in write.outcomes {
+                    match (operation.action, outcome) {
+                        // The write did not contain this operation.
+                        (_, Ok(None)) => {}
+                        (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Some(Outcome::ParticipantState(state)))) => {
+                            barrier::doubt_arrival(&mut self.waiters, &operation, state);
+                        }
+                        _ => self.keep(&operation, Err(StepError::possible(Cause::ResultLost))),
+                    }
                 }
             }
             _ => {}
@@ -351,13 +358,4 @@ fn new_receipt(operation: &Operation) -> Owner {
 
 fn receipt_name(receipt: &Owner) -> Name {
     Name::new(&format!("lockkeeper_result:{}", receipt.process())).expect("the name is short and has no braces")
-}
-
-/// The outcome of an operation whose reply was lost together with the session.
-fn unknown_outcome(action: Action) -> DraftOutcome {
-    if matches!(action, Action::Barrier(BarrierAction::Arrive { .. })) {
-        return Ok(Some(Outcome::ParticipantState(ParticipantState::Broken)));
-    }
-    let reason = "the reply was lost, and the session ended before the result could be read";
-    Err(StepError::possible(Cause::Unreachable(reason.to_owned())))
 }

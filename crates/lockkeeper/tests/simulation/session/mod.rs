@@ -9,6 +9,7 @@ mod periods;
 mod permits;
 mod records;
 mod site;
+mod unknown_outcomes;
 
 use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
 
