@@ -8,5 +8,6 @@ mod network;
 mod quorum;
 mod redis;
 mod session;
+mod world;
 
 use lockkeeper_testkit::lanes::main;

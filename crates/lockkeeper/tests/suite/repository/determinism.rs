@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders below `src` that the simulation runs.
-const SIMULATED: [&str; 9] = [
+const SIMULATED: [&str; 10] = [
     "backend/embedded",
     "backend/quorum",
     "backend/recipes",
@@ -14,6 +14,7 @@ const SIMULATED: [&str; 9] = [
     "keeper",
     "object",
     "service",
+    "simulation",
 ];
 
 /// The drivers of real stores, tests, and the one module that may ask the system.

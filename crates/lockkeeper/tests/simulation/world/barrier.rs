@@ -1,0 +1,166 @@
+//! Rounds of a barrier, whose participants may give up or crash.
+//!
+//! A participant that drops out may or may not have arrived. A substitute takes its place, so that the round must
+//! either open or break.
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::{BarrierRound, Error, Keeper};
+use tokio::sync::SetOnce;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::checker::{Finding, Violation};
+use super::scenario::{LEASE, ms};
+use super::state::World;
+
+struct Gathering {
+    world: Rc<World>,
+    name: String,
+    parties: u32,
+    has_action: bool,
+    began: Duration,
+    /// The calls that have begun, including the drop-outs of earlier rounds on this name.
+    arrivals: Cell<u32>,
+    drop_outs: Cell<u32>,
+    finished_actions: Cell<u32>,
+    is_broken: Cell<bool>,
+    passed: RefCell<Vec<BarrierRound>>,
+    /// Set when the round has opened with a drop-out. That may have left a participant over, who then gives up.
+    is_over: SetOnce<()>,
+}
+
+pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
+    let parties = fastrand::u32(2..=4);
+    let (mut name, mut drop_outs, mut last_round) = (world.first_name(), 0, None);
+    while world.needs_another_round().await {
+        let gathering = Rc::new(Gathering {
+            world: Rc::clone(world),
+            name: name.clone(),
+            parties,
+            has_action: fastrand::bool(),
+            began: world.now(),
+            arrivals: Cell::new(drop_outs),
+            drop_outs: Cell::new(drop_outs),
+            finished_actions: Cell::new(0),
+            is_broken: Cell::new(false),
+            passed: RefCell::default(),
+            is_over: SetOnce::new(),
+        });
+        join_all((0..parties).map(|_| spawn_local(Rc::clone(&gathering).take_part()))).await;
+        last_round = gathering.check_seats(last_round)?;
+        drop_outs = gathering.drop_outs.get();
+        if drop_outs > 0 || gathering.is_broken.get() {
+            let reset = async |keeper: &Keeper| keeper.barrier(&name, parties).reset().await;
+            if fastrand::bool() || world.call("resetting", reset).await?.is_none() {
+                (name, drop_outs, last_round) = (world.new_name(), 0, None);
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Gathering {
+    async fn take_part(self: Rc<Self>) {
+        sleep(self.world.short_pause()).await;
+        let mut gives_up_after = (fastrand::u8(..12) == 0).then(|| ms(fastrand::u64(..20)));
+        loop {
+            let outcome = tokio::select! {
+                biased;
+                () = self.is_over.wait() => return self.drop_out(),
+                outcome = self.arrive(gives_up_after.take()) => outcome,
+            };
+            match outcome {
+                Ok(true) => return,
+                Ok(false) => self.drop_out(),
+                Err(finding) => return self.world.report(finding),
+            }
+        }
+    }
+
+    fn drop_out(&self) {
+        self.drop_outs.set(self.drop_outs.get() + 1);
+        self.end_if_opened_with_drop_out();
+    }
+
+    fn end_if_opened_with_drop_out(&self) {
+        if self.drop_outs.get() > 0 && !self.passed.borrow().is_empty() {
+            let _ = self.is_over.set(());
+        }
+    }
+
+    /// Returns whether the participant has learnt the end of its round.
+    async fn arrive(&self, gives_up_after: Option<Duration>) -> Result<bool, Finding> {
+        self.arrivals.set(self.arrivals.get() + 1);
+        let is_cancelled = fastrand::bool();
+        let call = self.world.call("waiting", async |keeper| {
+            let mut barrier = keeper.barrier(&self.name, self.parties).lease(LEASE);
+            if let Some(limit) = gives_up_after.filter(|_| !is_cancelled) {
+                barrier = barrier.limit(limit);
+            }
+            let action = async || {
+                sleep(ms(fastrand::u64(..5))).await;
+                self.finished_actions.set(self.finished_actions.get() + 1);
+                Ok::<(), Infallible>(())
+            };
+            let result = match self.has_action {
+                true => barrier.wait_with(action).await.map(|Ok(round)| round),
+                false => barrier.wait().await,
+            };
+            match result {
+                Err(Error::BarrierBroken { .. } | Error::TimedOut { .. }) => Ok(result),
+                result => result.map(Ok),
+            }
+        });
+        let result = match gives_up_after.filter(|_| is_cancelled) {
+            Some(after) => timeout(after, call).await.unwrap_or(Ok(None))?,
+            None => call.await?,
+        };
+        match result {
+            Some(Ok(round)) => self.pass(round).map(|()| true),
+            Some(Err(Error::BarrierBroken { .. })) => {
+                self.is_broken.set(true);
+                // A participant also gets this error if the result of its round is lost.
+                let barrier = self.world.observer.barrier(&self.name, self.parties);
+                Ok(self.world.is_calm_since(self.began) || barrier.is_broken().await == Ok(true))
+            }
+            _ => Ok(false),
+        }
+    }
+
+    fn pass(&self, round: BarrierRound) -> Result<(), Finding> {
+        self.world.count_hold();
+        let (arrivals, actions) = (self.arrivals.get(), self.finished_actions.get());
+        // A drop-out of an earlier round may arrive last, without an action.
+        let lacks_action = self.has_action && actions == 0 && self.drop_outs.get() == 0;
+        if arrivals < self.parties || lacks_action {
+            let detail = format!("{round:?} after {arrivals} arrivals and {actions} actions");
+            return Err((Violation::BarrierOpenedShort, detail));
+        }
+        self.passed.borrow_mut().push(round);
+        self.end_if_opened_with_drop_out();
+        Ok(())
+    }
+
+    /// Checks that no two participants had one seat. Returns the number of the latest round.
+    fn check_seats(&self, last_round: Option<u64>) -> Result<Option<u64>, Finding> {
+        let mut seats = Vec::from_iter(self.passed.borrow().iter().map(|seat| (seat.round, seat.index)));
+        seats.sort_unstable();
+        let detail = || format!("{} gave {seats:?} after round {last_round:?}", self.name);
+        let is_clean = self.drop_outs.get() == 0;
+        if self.is_broken.get() && is_clean && self.world.is_calm_since(self.began) {
+            return Err((Violation::FailedWithoutFault, format!("broken: {}", detail())));
+        }
+        let is_wrong = |(round, index): &(u64, u32)| {
+            Some(*round) <= last_round || *index >= self.parties || (is_clean && *round != seats[0].0)
+        };
+        if seats.iter().any(is_wrong) || seats.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Err((Violation::Miscounted, detail()));
+        }
+        Ok(seats.last().map(|(round, _)| *round).or(last_round))
+    }
+}

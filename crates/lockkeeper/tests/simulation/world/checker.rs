@@ -1,0 +1,207 @@
+//! Checks each grant against the current holders, the last token and the last run of a job.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lockkeeper::simulation::Link;
+use lockkeeper::{HoldHandle, HoldState};
+
+use super::scenario::{LEASE, PERMITS};
+
+/// A broken guarantee.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Violation {
+    TwoHolders,
+    /// Also a writer during an upgrade or a downgrade.
+    WriterBesideReader,
+    TooManyPermits,
+    TokenFell,
+    JobRanTwice,
+    LatchOpenedEarly,
+    BarrierOpenedShort,
+    /// An operation was lost or counted twice.
+    Miscounted,
+    /// A caller was not served in time after the last fault.
+    StillWaiting,
+    /// The server or a keeper has kept something of an owner that is gone.
+    Leaked,
+    /// A call failed, or a hold was lost, although no fault explains it.
+    FailedWithoutFault,
+    Panicked,
+}
+
+/// A violation, and what exactly happened.
+pub(crate) type Finding = (Violation, String);
+
+/// How much of a name a guard has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Share {
+    Exclusive,
+    Read,
+    Permits(u32),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct HeldName {
+    pub(crate) name: String,
+    pub(crate) share: Share,
+    pub(crate) token: u64,
+}
+
+/// A guard that a caller relies on.
+#[derive(Debug)]
+struct Holding {
+    link: Link,
+    names: Vec<HeldName>,
+    /// The permits of a counting semaphore have no handle, and are never lost.
+    handle: Option<HoldHandle>,
+    /// Whether a fault has voided the promise of exclusion.
+    is_excused: bool,
+}
+
+impl Holding {
+    fn is_valid(&self) -> bool {
+        let is_lost = |handle: &HoldHandle| matches!(handle.state(), HoldState::Lost(_));
+        !self.link.is_crashed() && !self.handle.as_ref().is_some_and(is_lost)
+    }
+}
+
+#[derive(Debug, Default)]
+struct CheckerState {
+    grants: u64,
+    holdings: BTreeMap<u64, Holding>,
+    last_tokens: BTreeMap<String, u64>,
+    /// Until when the grants of one client, or with `None` of all, are excused.
+    excuses: BTreeMap<Option<usize>, Duration>,
+    /// The earliest time at which the period of the latest job can have begun.
+    period_began: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Checker(RefCell<CheckerState>);
+
+/// Counts a guard as relied on until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Reliance<'a>(&'a Checker, u64);
+
+impl Drop for Reliance<'_> {
+    fn drop(&mut self) {
+        self.0.0.borrow_mut().holdings.remove(&self.1);
+    }
+}
+
+impl Checker {
+    /// Checks a grant. A loss is final, so two holds that overlap at all overlap at the later grant.
+    pub(crate) fn granted(
+        &self,
+        link: &Link,
+        names: Vec<HeldName>,
+        handle: Option<HoldHandle>,
+    ) -> Result<Reliance<'_>, Finding> {
+        let mut state = self.0.borrow_mut();
+        let holding = Holding {
+            is_excused: handle.is_some() && state.excuses_now(link),
+            link: link.clone(),
+            names,
+            handle,
+        };
+        if holding.is_valid() {
+            for held in &holding.names {
+                if !holding.is_excused {
+                    state.check(held)?;
+                }
+                let last = state.last_tokens.entry(held.name.clone()).or_default();
+                *last = held.token.max(*last);
+            }
+        }
+        state.grants += 1;
+        let number = state.grants;
+        state.holdings.insert(number, holding);
+        Ok(Reliance(self, number))
+    }
+
+    /// Checks the start of a job whose call began at `called`. The server began its period no earlier.
+    pub(crate) fn job_started(
+        &self,
+        link: &Link,
+        called: Duration,
+        period: Duration,
+        abandons: bool,
+    ) -> Result<(), Finding> {
+        let (mut state, now) = (self.0.borrow_mut(), link.network().now());
+        if state.excuses_now(link) {
+            return Ok(());
+        }
+        if let Some(began) = state.period_began.filter(|began| now < *began + period) {
+            return Err((Violation::JobRanTwice, format!("the last run was called at {began:?}")));
+        }
+        if !abandons {
+            state.period_began = Some(called);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn last_token(&self, name: &str) -> u64 {
+        self.0.borrow().last_tokens.get(name).copied().unwrap_or_default()
+    }
+
+    /// Whether a server has ever ended holds before their deadlines.
+    pub(crate) fn has_excuses(&self) -> bool {
+        !self.0.borrow().excuses.is_empty()
+    }
+
+    /// The server has ended the holds of one client, or of all, before their deadlines.
+    ///
+    /// No client can know that at once. So those holds are excused, and so are the grants that may be on their way.
+    pub(crate) fn excuse(&self, client: Option<usize>, now: Duration) {
+        let mut state = self.0.borrow_mut();
+        state.excuses.insert(client, now + LEASE);
+        if client.is_none() {
+            state.period_began = None;
+        }
+        for holding in state.holdings.values_mut() {
+            holding.is_excused |= holding.handle.is_some() && client.is_none_or(|link| link == holding.link.number());
+        }
+    }
+}
+
+impl CheckerState {
+    fn excuses_now(&self, link: &Link) -> bool {
+        let ends = [None, Some(link.number())].map(|client| self.excuses.get(&client));
+        ends.into_iter().flatten().any(|end| link.network().now() <= *end)
+    }
+
+    fn check(&self, new: &HeldName) -> Result<(), Finding> {
+        let others = self
+            .holdings
+            .values()
+            .filter(|other| !other.is_excused && other.is_valid());
+        let mut permits = 0;
+        for other in others {
+            for held in other.names.iter().filter(|held| held.name == new.name) {
+                let violation = match (held.share, new.share) {
+                    (Share::Read, Share::Read) => continue,
+                    (Share::Permits(held), Share::Permits(wanted)) => {
+                        permits += held;
+                        if permits + wanted <= PERMITS {
+                            continue;
+                        }
+                        Violation::TooManyPermits
+                    }
+                    (Share::Read, _) | (_, Share::Read) => Violation::WriterBesideReader,
+                    _ => Violation::TwoHolders,
+                };
+                return Err((
+                    violation,
+                    format!("{new:?} beside {held:?} of client {}", other.link.number()),
+                ));
+            }
+        }
+        let last = self.last_tokens.get(&new.name).copied().unwrap_or_default();
+        if new.share == Share::Exclusive && new.token <= last {
+            return Err((Violation::TokenFell, format!("{new:?} after {last}")));
+        }
+        Ok(())
+    }
+}

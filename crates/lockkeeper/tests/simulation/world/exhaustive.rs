@@ -1,0 +1,165 @@
+//! Fixed turns of three clients, with a fault at each call in turn.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::Fault;
+
+use super::plan::{CLOCK_STEPS, LATE_REQUEST, Mishap, PARTITION, Plan, SLOW_REPLY};
+use super::scenario::{LEASE, Object, Scenario, Store, ms};
+use super::soak::{Extent, first_seed, survive};
+use super::turn::{End, Turn, Wait};
+
+/// Each caller acquires three times, with a mix of unlocks, drops and a cancelled wait.
+fn mixed_turns(store: Store, object: Object) -> Scenario {
+    let script = |client: usize, caller, number| {
+        let client = u64::try_from(client).unwrap();
+        let unlocks = Turn::working(ms(5 * client));
+        let drops = Turn {
+            end: End::Drop,
+            ..unlocks
+        };
+        let wait = Wait::Cancelled(ms(7 * (client + 1)));
+        let cancels = Turn {
+            wait,
+            work: Duration::ZERO,
+            ..drops
+        };
+        // The last hold outlasts its lease, so it needs renewals.
+        let renews = Turn {
+            work: LEASE * 2,
+            ..drops
+        };
+        [unlocks, cancels, drops, unlocks, renews][caller..caller + 4]
+            .get(number)
+            .copied()
+    };
+    Scenario {
+        script: Some(script),
+        ..Scenario::new(store, object)
+    }
+}
+
+/// One client holds a mutex for longer than a lease, and another waits for it.
+pub(crate) fn long_hold(store: Store) -> Scenario {
+    let script = |client, _, number| {
+        let (pause, work) = [(Duration::ZERO, LEASE * 2), (ms(20), ms(1))][client];
+        (number == 0).then_some(Turn {
+            pause,
+            ..Turn::working(work)
+        })
+    };
+    Scenario {
+        clients: 2,
+        callers_per_client: 1,
+        script: Some(script),
+        ..Scenario::new(store, Object::Mutex)
+    }
+}
+
+/// The clients start one after another and make many short holds, which they hand off locally.
+fn bursts() -> Scenario {
+    let script = |client: usize, _, number| {
+        let pause = ms(if number == 0 {
+            45 * u64::try_from(client).unwrap()
+        } else {
+            0
+        });
+        (number < 20).then_some(Turn {
+            pause,
+            ..Turn::working(ms(1))
+        })
+    };
+    Scenario {
+        script: Some(script),
+        handoff_time: Some(ms(8)),
+        ..Scenario::new(Store::Redis, Object::Mutex)
+    }
+}
+
+/// The worst case for a deadline: a slow reply to a renewal, followed by a partition.
+pub(crate) fn partitions_after_slow_replies(calls: usize) -> impl Iterator<Item = Plan> {
+    pairs(calls).map(|(slow, cut)| Plan::at([(slow, SLOW_REPLY), (cut, PARTITION)]))
+}
+
+/// Each call with each of the next three.
+fn pairs(calls: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..calls).flat_map(|first| (1..4).map(move |next| (first, first + next)))
+}
+
+fn clock_step(call: usize) -> Mishap {
+    Mishap::ClockBack(CLOCK_STEPS[call % CLOCK_STEPS.len()])
+}
+
+/// Runs the plans for the number of calls that the scenario makes without a fault.
+fn survives<P: Iterator<Item = Plan>>(extent: Extent, scenario: &Scenario, plans: impl FnOnce(usize) -> P) {
+    let seed = first_seed();
+    let calls = survive(seed, || scenario.clone()).calls;
+    assert!(calls > 10, "the scenario has only {calls} calls");
+    for plan in extent.of(seed, plans(calls)) {
+        survive(seed, || Scenario {
+            plan: plan.clone(),
+            ..scenario.clone()
+        });
+    }
+}
+
+fn single_faults(calls: usize) -> impl Iterator<Item = Plan> {
+    (0..calls).flat_map(|call| {
+        let [lost, reply_lost, twice, crash] = [
+            Fault::Lose,
+            Fault::LoseReply,
+            Fault::Repeat(Duration::ZERO),
+            Fault::Crash,
+        ]
+        .map(Mishap::Call);
+        let mishaps = [
+            lost,
+            reply_lost,
+            SLOW_REPLY,
+            LATE_REQUEST,
+            twice,
+            PARTITION,
+            crash,
+            clock_step(call),
+        ];
+        mishaps.map(|mishap| Plan::at([(call, mishap)]))
+    })
+}
+
+#[test(model = [Extent::Sample], long = [Extent::Whole])]
+fn a_mutex_survives_every_single_fault(extent: Extent) {
+    survives(extent, &mixed_turns(Store::Redis, Object::Mutex), single_faults);
+}
+
+#[test(long)]
+fn a_mutex_in_a_session_survives_every_single_fault() {
+    survives(Extent::Whole, &mixed_turns(Store::Etcd, Object::Mutex), single_faults);
+}
+
+#[test(model = [Extent::Sample], long = [Extent::Whole])]
+fn local_handoffs_survive_every_single_fault(extent: Extent) {
+    survives(extent, &bursts(), single_faults);
+}
+
+#[test(model = [Extent::Sample], long = [Extent::Whole])]
+fn local_handoffs_survive_a_crash_or_partition_before_a_clock_step(extent: Extent) {
+    let plans = |(first, step)| {
+        let mishaps = [Mishap::Call(Fault::Crash), PARTITION, clock_step(first)];
+        mishaps.map(|mishap| Plan::at([(first, mishap), (step, clock_step(step))]))
+    };
+    survives(extent, &bursts(), |_| pairs(24).flat_map(plans));
+}
+
+#[test(model = [Extent::Sample], long = [Extent::Whole])]
+fn a_deadline_survives_a_partition_after_a_slow_reply(extent: Extent) {
+    survives(
+        extent,
+        &mixed_turns(Store::Redis, Object::FencedMutex),
+        partitions_after_slow_replies,
+    );
+}
+
+#[test(model = Store::ALL)]
+fn a_long_hold_survives_a_partition_after_a_slow_reply(store: Store) {
+    survives(Extent::Sample, &long_hold(store), partitions_after_slow_replies);
+}

@@ -1,0 +1,208 @@
+//! Acquires and releases every object that can be held, in one way.
+
+use std::time::Duration;
+
+use lockkeeper::{
+    CountingSemaphore, Error, HoldHandle, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
+    RwLockReadGuard, RwLockWriteGuard, SemaphorePermit,
+};
+
+use super::checker::{HeldName, Share};
+use super::scenario::{LEASE, NEVER, Object, PERMITS, Store, ms, one_of};
+use super::turn::{Turn, Wait};
+
+/// The names in use. An object with one name has the first.
+pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
+
+pub(crate) const JOB_PERIOD: Duration = ms(40);
+
+const POLLING: Polling = Polling::every(ms(2)).growing(2.0, ms(128));
+
+#[derive(Debug)]
+pub(crate) enum Guard {
+    Mutex(MutexGuard),
+    Read(RwLockReadGuard),
+    Write(RwLockWriteGuard),
+    Permits(SemaphorePermit),
+    Set(MultiLockGuard, Vec<Share>),
+    Counted(CountingSemaphore, u32),
+}
+
+/// Gives a handle the time limit of a turn, and calls the method that waits or the one that tries.
+macro_rules! call {
+    ($handle:expr, $turn:expr, $waits:ident, $tries:ident $(, $argument:expr)?) => {
+        match $turn.wait {
+            Wait::Try => $handle.$tries($($argument)?).await,
+            Wait::Within(limit) => $handle.wait(limit).$waits($($argument)?).await,
+            _ => $handle.$waits($($argument)?).await,
+        }
+    };
+}
+
+/// Gives a handle the lease of a turn, and its way of waiting.
+macro_rules! configured {
+    ($handle:expr, $turn:expr) => {
+        match $turn.wait {
+            Wait::Polling => $handle.lease($turn.lease).polling(POLLING),
+            _ => $handle.lease($turn.lease),
+        }
+    };
+}
+
+/// Applies one expression to every guard with a lease, and another to counted permits.
+macro_rules! with_each {
+    ($guard:expr, $leased:ident => $action:expr, $counted:pat => $otherwise:expr) => {
+        match $guard {
+            Guard::Mutex($leased) => $action,
+            Guard::Read($leased) => $action,
+            Guard::Write($leased) => $action,
+            Guard::Permits($leased) => $action,
+            Guard::Set($leased, _) => $action,
+            $counted => $otherwise,
+        }
+    };
+}
+
+/// One to three of the names, in random order.
+fn some_names() -> Vec<&'static str> {
+    let mut names = Vec::from(NAMES);
+    fastrand::shuffle(&mut names);
+    names.truncate(fastrand::usize(1..=NAMES.len()));
+    names
+}
+
+/// A set of a mutex, a read-write lock and a permit, or a part of it. A quorum has only mutexes.
+fn mixed_set(keeper: &Keeper, store: Store, turn: &Turn) -> (MultiLock, Vec<Share>) {
+    let add = |set: MultiLock, name| match (name, store) {
+        ("a", _) => (set.mutex(keeper.mutex(name)), Share::Exclusive),
+        (_, Store::Quorum) => (set.mutex(keeper.mutex(name).layout(Layout::Plain)), Share::Exclusive),
+        ("b", _) if turn.reads => (set.read(keeper.rwlock(name)), Share::Read),
+        ("b", _) => (set.write(keeper.rwlock(name)), Share::Exclusive),
+        _ => (set.permit(keeper.semaphore(name).permits(PERMITS)), Share::Permits(1)),
+    };
+    let (mut set, mut shares) = (MultiLock::new(), Vec::new());
+    for name in some_names() {
+        let share;
+        (set, share) = add(set, name);
+        shares.push(share);
+    }
+    (set, shares)
+}
+
+impl Guard {
+    pub(crate) async fn acquire(keeper: &Keeper, store: Store, object: Object, turn: &Turn) -> Result<Self, Error> {
+        let (name, permits) = (NAMES[0], one_of([1, 1, 2]));
+        let is_plain = matches!(object, Object::PlainMutex | Object::PlainJobLock);
+        let layout = if is_plain { Layout::Plain } else { Layout::Redisson };
+        match object {
+            Object::Mutex | Object::PlainMutex | Object::FencedMutex | Object::FairMutex => {
+                let mutex = match object {
+                    Object::FencedMutex => keeper.fenced_mutex(name),
+                    Object::FairMutex => keeper.fair_mutex(name),
+                    _ => keeper.mutex(name).layout(layout),
+                };
+                call!(configured!(mutex, turn), turn, lock, try_lock).map(Self::Mutex)
+            }
+            Object::RwLock if turn.reads => {
+                call!(configured!(keeper.rwlock(name), turn), turn, read, try_read).map(Self::Read)
+            }
+            Object::RwLock => call!(configured!(keeper.rwlock(name), turn), turn, write, try_write).map(Self::Write),
+            Object::Election => {
+                let election = configured!(keeper.election(name).candidate("candidate"), turn);
+                call!(election, turn, campaign, try_campaign).map(Self::Mutex)
+            }
+            Object::Semaphore => {
+                let semaphore = configured!(keeper.semaphore(name).permits(PERMITS), turn);
+                call!(semaphore, turn, acquire_many, try_acquire_many, permits).map(Self::Permits)
+            }
+            Object::CountingSemaphore => {
+                let semaphore = keeper.counting_semaphore(name);
+                call!(semaphore.clone(), turn, acquire, try_acquire, permits)
+                    .map(|()| Self::Counted(semaphore, permits))
+            }
+            Object::MultiMutex | Object::AllOf => {
+                let (set, shares) = if object == Object::AllOf {
+                    mixed_set(keeper, store, turn)
+                } else {
+                    let names = some_names();
+                    (keeper.multi_mutex(&names), vec![Share::Exclusive; names.len()])
+                };
+                call!(configured!(set, turn), turn, lock, try_lock).map(|guard| Self::Set(guard, shares))
+            }
+            Object::AnyOf => {
+                call!(keeper.any_mutex(some_names()).lease(turn.lease), turn, lock, try_lock).map(Self::Mutex)
+            }
+            Object::JobLock | Object::PlainJobLock => {
+                let job = keeper
+                    .job_lock(name)
+                    .layout(layout)
+                    .lease(turn.lease)
+                    .at_least(JOB_PERIOD);
+                let job = match turn.wait {
+                    Wait::Try => job,
+                    Wait::Within(limit) => job.wait(limit),
+                    _ => job.wait(NEVER),
+                };
+                let (name, time_left) = (name.to_owned(), None);
+                job.try_start()
+                    .await?
+                    .map(Self::Mutex)
+                    .ok_or(Error::Busy { name, time_left })
+            }
+            Object::Latch | Object::Barrier => unreachable!("{object:?} cannot be held"),
+        }
+    }
+
+    pub(crate) fn handle(&self) -> Option<HoldHandle> {
+        with_each!(self, guard => Some(guard.handle()), Self::Counted(..) => None)
+    }
+
+    pub(crate) fn names(&self) -> Vec<HeldName> {
+        let held = |name: &str, share, token| HeldName {
+            name: name.to_owned(),
+            share,
+            token,
+        };
+        match self {
+            Self::Mutex(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
+            Self::Write(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
+            Self::Read(guard) => vec![held(guard.name(), Share::Read, 0)],
+            Self::Permits(guard) => vec![held(
+                guard.name(),
+                Share::Permits(guard.num_permits().try_into().unwrap()),
+                0,
+            )],
+            Self::Counted(_, permits) => vec![held(NAMES[0], Share::Permits(*permits), 0)],
+            Self::Set(guard, shares) => {
+                let members = guard.tokens().zip(shares);
+                members
+                    .map(|((name, token), share)| held(name, *share, token.get()))
+                    .collect()
+            }
+        }
+    }
+
+    pub(crate) async fn extend(&self) -> Result<(), Error> {
+        with_each!(self, guard => guard.extend(LEASE).await, Self::Counted(..) => Ok(()))
+    }
+
+    pub(crate) async fn unlock(self) -> Result<(), Error> {
+        with_each!(
+            self,
+            guard => guard.unlock().await.map(drop),
+            Self::Counted(semaphore, permits) => semaphore.release(permits).await
+        )
+    }
+
+    /// Upgrades a reader, and downgrades a writer. A refused reader keeps its guard.
+    pub(crate) async fn convert(self) -> Result<Self, Error> {
+        match self {
+            Self::Read(guard) => match guard.try_upgrade().await {
+                Ok(guard) => Ok(Self::Write(guard)),
+                Err((guard, _)) => Ok(Self::Read(guard)),
+            },
+            Self::Write(guard) => guard.downgrade().await.map(Self::Read),
+            other => Ok(other),
+        }
+    }
+}

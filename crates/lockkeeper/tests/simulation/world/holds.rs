@@ -1,0 +1,167 @@
+//! The callers of an object that can be held.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{FutureExt, poll};
+use lockkeeper::{Error, HoldState};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::checker::{Finding, Violation};
+use super::guard::{Guard, JOB_PERIOD, NAMES};
+use super::scenario::{LEASE, Object, PERMITS, ms};
+use super::state::{Client, World};
+use super::turn::{End, Turn, Wait};
+
+/// The least number of turns of a caller without a script.
+const MIN_TURNS: usize = 4;
+
+/// Runs all callers to their end.
+pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
+    let scenario = &world.scenario;
+    let counter = world.observer.counting_semaphore(NAMES[0]);
+    if scenario.object == Object::CountingSemaphore {
+        counter.try_set_permits(PERMITS).await.unwrap();
+    }
+    let callers = scenario.clients * scenario.callers_per_client;
+    let served = Rc::new(RefCell::new(vec![None; callers]));
+    let start = |caller| spawn_local(take_turns(Rc::clone(world), caller, Rc::clone(&served)));
+    join_all((0..callers).map(start)).await;
+    Ok(())
+}
+
+/// `served` has for each caller the start of its latest turn with a grant, once it has had enough turns.
+async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Option<Duration>>>>) {
+    let clients = world.scenario.clients;
+    for number in 0.. {
+        let turn = match world.scenario.script {
+            Some(script) => script(caller % clients, caller / clients, number),
+            None if number < MIN_TURNS || world.is_stormy() => Some(Turn::random()),
+            // A caller that has been served goes on contending, so that it could starve the others.
+            None => {
+                let is_done = |began: &Option<Duration>| began.is_some_and(|began| world.is_after_all_faults(began));
+                (!served.borrow().iter().all(is_done)).then(Turn::slow)
+            }
+        };
+        let Some(turn) = turn else { return };
+        if !turn.pause.is_zero() {
+            sleep(turn.pause).await;
+        }
+        let (client, began) = (world.client(caller % clients), world.now());
+        match client.until_crash(take_turn(&world, &client, &turn)).await {
+            Some(Ok(true)) if number + 1 >= MIN_TURNS && turn.wait.is_patient() => {
+                served.borrow_mut()[caller] = Some(began)
+            }
+            Some(Ok(true)) => {}
+            // A refusal may take no time.
+            Some(Ok(false)) | None => sleep(ms(1)).await,
+            Some(Err(finding)) => return world.report(finding),
+        }
+    }
+}
+
+/// Returns whether the caller got the object.
+async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, Finding> {
+    let called = world.now();
+    world.note(client, format_args!("begins {turn:?}"));
+    let guard = match world
+        .within_bound(client, "acquiring", acquire(world, client, turn))
+        .await?
+    {
+        Some(Ok(guard)) => guard,
+        Some(Err(error)) if turn.wait.is_patient() => return Err((Violation::FailedWithoutFault, error.to_string())),
+        Some(Err(error)) if !error.is_contention() => return world.explain(called, &error).map(|()| false),
+        _ => return Ok(false),
+    };
+    world.count_hold();
+    let is_job = matches!(world.scenario.object, Object::JobLock | Object::PlainJobLock);
+    let abandons = is_job && turn.end == End::Convert;
+    if is_job {
+        world.checker.job_started(&client.link, called, JOB_PERIOD, abandons)?;
+    }
+    // A fixed lease ends by itself, and a stalled caller may get a guard at the end of its lease.
+    let may_lose = (!turn.lease.is_renewed() && turn.work >= LEASE / 3) || matches!(turn.wait, Wait::Stalled(_));
+    let judge = |result: Result<(), Error>| match result {
+        Err(error) if !(may_lose && error.is_lost()) => world.explain(called, &error),
+        _ => Ok(()),
+    };
+    work(world, client, &guard, turn, judge).await?;
+    let ended = async {
+        match (turn.end, guard) {
+            (_, guard @ Guard::Counted(..)) => judge(guard.unlock().await),
+            (End::Drop, _) => Ok(()),
+            (End::CancelledUnlock, guard) => guard.unlock().now_or_never().map_or(Ok(()), judge),
+            (End::CancelledConvert(after), guard) => timeout(after, guard.convert())
+                .await
+                .map_or(Ok(()), |result| judge(result.map(drop))),
+            (End::Convert, Guard::Mutex(guard)) if abandons => judge(guard.abandon().await.map(drop)),
+            (End::Convert, guard @ (Guard::Read(_) | Guard::Write(_))) => {
+                let token = world.checker.last_token(NAMES[0]);
+                let guard = match guard.convert().await {
+                    Ok(guard) => guard,
+                    Err(error) => return judge(Err(error)),
+                };
+                let is_valid = guard
+                    .handle()
+                    .is_some_and(|hold| !matches!(hold.state(), HoldState::Lost(_)));
+                if is_valid && !world.checker.has_excuses() && world.checker.last_token(NAMES[0]) != token {
+                    return Err((Violation::WriterBesideReader, format!("{guard:?} after token {token}")));
+                }
+                work(world, client, &guard, &Turn::working(ms(2)), judge).await?;
+                judge(guard.unlock().await)
+            }
+            (_, guard) => judge(guard.unlock().await),
+        }
+    };
+    world.within_bound(client, "releasing", ended).await?.map(|()| true)
+}
+
+/// Returns `None` if the call was cancelled.
+async fn acquire(world: &World, client: &Client, turn: &Turn) -> Option<Result<Guard, Error>> {
+    let (store, object) = (world.scenario.store, world.scenario.object);
+    let mut call = pin!(Guard::acquire(&client.keeper, store, object, turn));
+    match turn.wait {
+        Wait::Cancelled(after) => return timeout(after, call).await.ok(),
+        Wait::Stalled(time) => {
+            if let std::task::Poll::Ready(result) = poll!(&mut call) {
+                return Some(result);
+            }
+            world.delays_others(time);
+            sleep(time).await;
+        }
+        _ => {}
+    }
+    Some(call.await)
+}
+
+/// Relies on a guard for the work of a turn.
+async fn work(
+    world: &World,
+    client: &Client,
+    guard: &Guard,
+    turn: &Turn,
+    judge: impl Fn(Result<(), Error>) -> Result<(), Finding>,
+) -> Result<(), Finding> {
+    let (names, handle) = (guard.names(), guard.handle());
+    world.note(client, format_args!("holds {names:?}"));
+    let _reliance = world.checker.granted(&client.link, names, handle.clone())?;
+    if turn.work >= LEASE / 3 {
+        world.delays_others(turn.work);
+    }
+    if turn.end == End::Extend {
+        judge(guard.extend().await)?;
+    }
+    if !turn.work.is_zero() {
+        sleep(turn.work).await;
+    }
+    let state = handle.map(|hold| hold.state());
+    world.note(client, format_args!("ends its work, {state:?}"));
+    if let Some(HoldState::Lost(reason)) = state {
+        judge(Err(Error::Lost(reason)))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Checks at the end of a run that nothing has outlived its owner.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::checker::{Finding, Violation};
+use super::guard::NAMES;
+use super::scenario::{LEASE, Object, PERMITS};
+use super::state::{Client, World};
+use super::stores::Servers;
+
+/// How long the server keeps what a crashed client had: a hold, then a place in a fair queue.
+const CRASH_EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5)).saturating_mul(2);
+
+pub(crate) async fn check(world: &World) -> Result<(), Finding> {
+    world.stop_faults();
+    let clients = world.clients.take().into_iter().flatten();
+    let clients = Vec::from_iter(clients.filter(|client| !client.link.is_crashed()));
+    let (faults_end, expiry) = {
+        let faults = world.faults();
+        let crash_expiry = if faults.has_crash { CRASH_EXPIRY } else { Duration::ZERO };
+        // A use-by is a time on the server's clock, so a step back can let a late request run.
+        let late_expiry = if faults.stepped_back.is_zero() {
+            Duration::ZERO
+        } else {
+            LEASE + faults.stepped_back
+        };
+        (faults.end, crash_expiry + late_expiry)
+    };
+    for Client { keeper, link } in &clients {
+        let stats = keeper.stats();
+        if stats.held + stats.waiting > 0 {
+            return Err((Violation::Leaked, format!("client {} has {stats:?}", link.number())));
+        }
+    }
+    match &world.servers {
+        // Closing only waits for the revocations. A lease would hide a leak, so nothing else is waited for.
+        Servers::Redis(..) => {
+            close(world, &clients).await?;
+            sleep(faults_end.saturating_sub(world.now())).await;
+            world.network.settled().await;
+            sleep(expiry).await;
+        }
+        // Closing would end the sessions, and hide an entry that one of them has forgotten.
+        Servers::Session(_) => {
+            let (outages_end, has_crash) = {
+                let faults = world.faults();
+                (faults.outages_end, faults.has_crash)
+            };
+            sleep(outages_end.saturating_sub(world.now()) + LEASE * 2).await;
+            world.network.settled().await;
+            // A session soon removes an entry that it does not know, which would hide a late transaction.
+            if !has_crash {
+                check_no_permanent_data(world)?;
+            }
+            sleep((faults_end + LEASE * 2).saturating_sub(world.now())).await;
+        }
+    }
+    let names = world.names.take();
+    for name in &names {
+        let found = world.observer.inspect(name).await.unwrap();
+        let is_on_a_node = found
+            .nodes
+            .iter()
+            .any(|(_, holders)| holders.as_ref().is_some_and(|all| !all.is_empty()));
+        if found.is_held() || is_on_a_node || !found.waiting.is_empty() {
+            return Err((Violation::Leaked, format!("{found:?}")));
+        }
+    }
+    close(world, &clients).await?;
+    remove_declared(world, &names).await?;
+    check_no_permanent_data(world)
+}
+
+fn check_no_permanent_data(world: &World) -> Result<(), Finding> {
+    match world.servers.permanent_data().as_slice() {
+        [] => Ok(()),
+        data => Err((Violation::Leaked, format!("these never expire: {data:?}"))),
+    }
+}
+
+async fn close(world: &World, clients: &[Client]) -> Result<(), Finding> {
+    let closes = clients
+        .iter()
+        .map(|client| world.within_bound(client, "closing", client.keeper.close_within(Duration::from_secs(60))));
+    join_all(closes)
+        .await
+        .into_iter()
+        .try_for_each(|report| report.map(drop))
+}
+
+/// Removes what stays on the server by design, after checking that all permits have come back.
+async fn remove_declared(world: &World, names: &[String]) -> Result<(), Finding> {
+    let observer = &world.observer;
+    let available = match world.scenario.object {
+        Object::CountingSemaphore => {
+            let semaphore = observer.counting_semaphore(NAMES[0]);
+            let available = semaphore.available_permits().await.unwrap();
+            semaphore.remove().await.unwrap().then_some(available)
+        }
+        object @ (Object::Semaphore | Object::AllOf) if Object::Semaphore.is_supported_on(world.scenario.store) => {
+            let semaphore = observer.semaphore(if object == Object::AllOf { NAMES[2] } else { NAMES[0] });
+            let available = semaphore.available_permits().await.unwrap();
+            semaphore.remove().await.unwrap().then_some(available)
+        }
+        // Only a name that was given up can have a latch that nobody has counted down.
+        Object::Latch if names.len() > NAMES.len() => {
+            for name in names {
+                observer.latch(name).remove().await.unwrap();
+            }
+            None
+        }
+        _ => None,
+    };
+    match available {
+        Some(available) if available != i64::from(PERMITS) => Err((
+            Violation::Miscounted,
+            format!("{available} of {PERMITS} permits are available"),
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,96 @@
+//! Simulates complete clients on the public API, in virtual time, with random faults.
+//!
+//! The clients run the shipped code. Only the network and the servers are models. Each run has one [`Object`] on one
+//! [`Store`], and [plans](plan) its faults in advance. It checks:
+//!
+//! - **Exclusion and token order** at each grant ([`checker`]), and the rounds of a [`latch`] or [`barrier`].
+//! - **Progress.** Each call ends within [`PROGRESS_BOUND`](state::PROGRESS_BOUND) of the last fault, while the other
+//!   callers keep contending. Without a fault, no call fails, no hold is lost, and no waiter needs its recheck.
+//! - **That nothing outlives its owner** ([`leftovers`]).
+//!
+//! A [planted] fault proves each check.
+//!
+//! One seed decides everything about a run, and a failure prints the command that replays it. `LOCKKEEPER_SEED` sets
+//! the seed of each test's first run, `LOCKKEEPER_HOLDS` the number of holds in each random test, and
+//! `LOCKKEEPER_TRACE` how many events a failure prints.
+
+mod barrier;
+mod checker;
+mod exhaustive;
+mod guard;
+mod holds;
+mod latch;
+mod leftovers;
+mod plan;
+mod planted;
+mod run;
+mod scenario;
+mod soak;
+mod starvation;
+mod state;
+mod stores;
+mod turn;
+
+use lockkeeper::Error;
+
+use self::guard::Guard;
+use self::run::{run, run_with};
+use self::scenario::{Object, Scenario, Store};
+use self::soak::{Extent, first_seed, soak};
+use self::turn::Turn;
+
+fn subjects() -> impl Iterator<Item = (Store, Object)> {
+    let all = Store::ALL
+        .into_iter()
+        .flat_map(|store| Object::ALL.map(|object| (store, object)));
+    all.filter(|(store, object)| object.is_supported_on(*store))
+}
+
+#[test(model = subjects())]
+fn survives_random_faults((store, object): (Store, Object)) {
+    soak(30, || Scenario::random(store, object));
+}
+
+#[test(long = subjects())]
+fn survives_many_random_faults((store, object): (Store, Object)) {
+    soak(300, || Scenario::random(store, object));
+}
+
+#[test(model = Store::ALL.map(|store| (store, Extent::Sample)), long = Store::ALL.map(|store| (store, Extent::Whole)))]
+fn a_seed_replays_a_run_exactly((store, extent): (Store, Extent)) {
+    let seed = first_seed();
+    for (_, object) in extent.of(seed, subjects().filter(|subject| subject.0 == store)) {
+        let trace = move || run(seed, true, || Scenario::random(store, object)).trace;
+        // Another thread has other addresses, and its own state of every random generator.
+        let (first, second) = (trace(), std::thread::spawn(trace).join().unwrap());
+        assert!(first.len() > 50, "{object:?} has hardly a trace: {first:?}");
+        let difference = first.iter().zip(&second).find(|(one, other)| one != other);
+        assert_eq!(difference, None, "{object:?} with LOCKKEEPER_SEED={seed}");
+        assert_eq!(first.len(), second.len(), "{object:?} with LOCKKEEPER_SEED={seed}");
+    }
+}
+
+#[test(model = Store::ALL)]
+fn every_object_that_is_left_out_is_unsupported(store: Store) {
+    for object in Object::ALL.into_iter().filter(|object| !object.is_supported_on(store)) {
+        let outcome = run_with(
+            0,
+            false,
+            || Scenario::new(store, Object::Mutex),
+            async |world| {
+                let (keeper, turn) = (&world.observer, Turn::working(std::time::Duration::ZERO));
+                let error = match object {
+                    Object::Latch => keeper.latch("a").count().await.err(),
+                    Object::Barrier => keeper.barrier("a", 1).wait().await.err(),
+                    _ => Guard::acquire(keeper, store, object, &turn).await.err(),
+                };
+                assert!(
+                    matches!(error, Some(Error::Unsupported { .. })),
+                    "{object:?}: {error:?}"
+                );
+                Ok(())
+            },
+        );
+        assert_eq!(outcome.finding, None);
+    }
+}

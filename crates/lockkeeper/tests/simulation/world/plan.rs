@@ -1,0 +1,188 @@
+//! The faults of one run, planned in advance.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use lockkeeper::Refusal;
+use lockkeeper::simulation::Fault;
+
+use super::scenario::{Object, RESPONSE_LIMIT, Store, ms, one_of};
+
+/// A partition that outlasts a lease and a session.
+pub(crate) const PARTITION: Mishap = Mishap::Call(Fault::Partition(Duration::from_secs(5)));
+
+/// A reply that arrives just before the client's time limit.
+pub(crate) const SLOW_REPLY: Mishap = Mishap::Call(Fault::DelayReply(RESPONSE_LIMIT.saturating_sub(ms(25))));
+
+/// A request that arrives after any hold has ended.
+pub(crate) const LATE_REQUEST: Mishap = Mishap::Call(Fault::DelayRequest(Duration::from_secs(8)));
+
+/// Steps that end inside the last block of tokens, before it, and before the whole run.
+pub(crate) const CLOCK_STEPS: [Duration; 3] = [Duration::from_micros(1_999), ms(9), Duration::from_secs(4)];
+
+/// How long a node of a quorum does not vote after it has lost its data.
+pub(crate) const QUARANTINE: Duration = Duration::from_secs(4);
+
+/// Each crash may delay the others by a lease and a grace period, so their number is limited.
+const MAX_CRASHES: usize = 2;
+
+/// A fault that strikes when a call is sent. It concerns that call, its client, or its server.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Mishap {
+    Call(Fault),
+    ClockBack(Duration),
+    ClockForward(Duration),
+    /// A server of Redis restarts without its data.
+    DataLoss,
+    /// The servers end the client's session before its timeout.
+    SessionEnded,
+    /// All watches or subscriptions fail.
+    WatchesBroken,
+    /// The servers of a store with sessions are down for this long, and lose what was not durable.
+    StoreCrash(Duration),
+}
+
+impl Mishap {
+    /// For how long it disturbs.
+    pub(crate) const fn duration(&self) -> Duration {
+        match self {
+            Self::Call(
+                Fault::DelayRequest(time)
+                | Fault::DelayReply(time)
+                | Fault::Repeat(time)
+                | Fault::Partition(time)
+                | Fault::Freeze(time),
+            )
+            | Self::StoreCrash(time) => *time,
+            // A node reports its uptime in whole seconds.
+            Self::DataLoss => QUARANTINE.saturating_add(Duration::from_secs(1)),
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn of_the_network() -> Self {
+        // Within the time limit, just beyond it, around a lease, and far beyond.
+        let delay = || {
+            ms(one_of([
+                fastrand::u64(1..30),
+                475,
+                fastrand::u64(480..700),
+                fastrand::u64(700..4_000),
+                8_000,
+            ]))
+        };
+        let outage = || ms(one_of([fastrand::u64(1..600), fastrand::u64(600..3_500), 5_000]));
+        Self::Call(match fastrand::u8(..21) {
+            0..=2 => Fault::Lose,
+            3..=5 => Fault::LoseReply,
+            6..=8 => Fault::DelayRequest(delay()),
+            9..=10 => Fault::DelayReply(delay()),
+            11 => Fault::Repeat(Duration::ZERO),
+            12 => Fault::Repeat(delay()),
+            13 => one_of([Fault::RefuseConnection, Fault::Refuse(Refusal::NotReady)]),
+            14 => Fault::ResetAfterRequest,
+            15 => Fault::ResetInsteadOfReply,
+            16..=17 => Fault::Partition(outage()),
+            18 => Fault::Freeze(outage()),
+            19 => Fault::Crash,
+            _ => return Self::WatchesBroken,
+        })
+    }
+
+    /// The faults of a server. A run has one kind, because tokens are promised to survive each alone.
+    fn of_the_server(store: Store, object: Object) -> fn() -> Self {
+        let back = || Self::ClockBack(one_of(CLOCK_STEPS));
+        let forward = || Self::ClockForward(one_of(CLOCK_STEPS));
+        // These objects are nothing but their data.
+        let is_data = matches!(object, Object::CountingSemaphore | Object::Latch | Object::Barrier);
+        match (store, fastrand::u8(..4)) {
+            (Store::Redis | Store::Quorum, 0) if !is_data => || Self::DataLoss,
+            (Store::Redis | Store::Quorum, 1) => forward,
+            (Store::Redis | Store::Quorum, _) => back,
+            (_, 0) => || Self::SessionEnded,
+            // Only records depend on a wall clock there.
+            (_, 1) => || one_of([Self::ClockBack, Self::ClockForward])(one_of(CLOCK_STEPS)),
+            _ => || Self::StoreCrash(ms(one_of([0, fastrand::u64(..600), fastrand::u64(..5_000)]))),
+        }
+    }
+}
+
+/// A mishap, and which call it strikes.
+#[derive(Clone, Debug)]
+struct PlannedMishap {
+    not_before: Duration,
+    /// How many calls pass, from that time or the previous mishap on.
+    skip: usize,
+    mishap: Mishap,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Plan(VecDeque<PlannedMishap>);
+
+impl Plan {
+    /// Mishaps for the calls with these numbers, which must rise.
+    pub(crate) fn at(mishaps: impl IntoIterator<Item = (usize, Mishap)>) -> Self {
+        let mut next = 0;
+        let plan = |(number, mishap)| PlannedMishap {
+            not_before: Duration::ZERO,
+            skip: number - std::mem::replace(&mut next, number + 1),
+            mishap,
+        };
+        Self(mishaps.into_iter().map(plan).collect())
+    }
+
+    /// One to three waves of mishaps. A later wave may strike while the clients recover from an earlier one.
+    pub(crate) fn random(store: Store, object: Object) -> Self {
+        let of_the_server = Mishap::of_the_server(store, object);
+        let (mut plan, mut not_before) = (VecDeque::new(), Duration::ZERO);
+        // A counting semaphore is not crash safe.
+        let mut crashes_left = if object == Object::CountingSemaphore {
+            0
+        } else {
+            MAX_CRASHES
+        };
+        for _ in 0..fastrand::u8(1..=3) {
+            let (length, max_gap) = one_of([(fastrand::u8(1..7), 3), (fastrand::u8(4..20), 12)]);
+            for number in 0..length {
+                let mut mishap = if fastrand::u8(..6) == 0 {
+                    of_the_server()
+                } else {
+                    Mishap::of_the_network()
+                };
+                if mishap == Mishap::Call(Fault::Crash) {
+                    match crashes_left.checked_sub(1) {
+                        Some(left) => crashes_left = left,
+                        None => mishap = Mishap::Call(Fault::Lose),
+                    }
+                }
+                let skip = fastrand::usize(..if number == 0 { 80 } else { max_gap });
+                plan.push_back(PlannedMishap {
+                    not_before,
+                    skip,
+                    mishap,
+                });
+            }
+            not_before += ms(one_of([0, fastrand::u64(..1_000), fastrand::u64(..5_500)]));
+        }
+        Self(plan)
+    }
+
+    pub(crate) fn loses_data(&self) -> bool {
+        self.0.iter().any(|planned| planned.mishap == Mishap::DataLoss)
+    }
+
+    /// The earliest time of the next mishap, if one is left.
+    pub(crate) fn next_at(&self) -> Option<Duration> {
+        self.0.front().map(|next| next.not_before)
+    }
+
+    /// Counts a call, and returns the mishap that strikes it.
+    pub(crate) fn strikes(&mut self, now: Duration) -> Option<Mishap> {
+        let next = self.0.front_mut().filter(|next| next.not_before <= now)?;
+        if next.skip > 0 {
+            next.skip -= 1;
+            return None;
+        }
+        self.0.pop_front().map(|next| next.mishap)
+    }
+}

@@ -1,0 +1,206 @@
+//! The simulation must find faults that are planted on purpose: in a server, or by a client that breaks the rules.
+
+use futures_util::FutureExt;
+use lockkeeper::Keeper;
+use lockkeeper::simulation::{Fault, RedisDefect, SessionDefect};
+
+use super::checker::Violation;
+use super::exhaustive::{long_hold, partitions_after_slow_replies};
+use super::guard::NAMES;
+use super::plan::{Mishap, Plan};
+use super::run::run;
+use super::scenario::{Defect, LEASE, Meddler, NEVER, Object, Scenario, Store};
+
+const MAX_RUNS: u64 = 2_000;
+
+/// More calls than a long hold needs.
+const MAX_CALLS: usize = 60;
+
+fn is_found(violation: Violation, scenario: impl Fn() -> Scenario) -> bool {
+    (0..MAX_RUNS).any(|seed| run(seed, false, &scenario).violation() == Some(violation))
+}
+
+fn with_defect(store: Store, object: Object, defect: Defect) -> Scenario {
+    Scenario {
+        defect: Some(defect),
+        ..Scenario::random(store, object)
+    }
+}
+
+/// Whether one of the plans shows the violation during a long hold.
+fn is_found_by(plans: impl Iterator<Item = Plan>, violation: Violation, store: Store, defect: Defect) -> bool {
+    let scenario = |plan| Scenario {
+        plan,
+        defect: Some(defect),
+        ..long_hold(store)
+    };
+    plans
+        .map(scenario)
+        .any(|scenario| run(0, false, || scenario).violation() == Some(violation))
+}
+
+/// Each request in turn arrives after the run has ended.
+fn late_requests() -> impl Iterator<Item = Plan> {
+    (0..MAX_CALLS).map(|call| Plan::at([(call, Mishap::Call(Fault::DelayRequest(LEASE * 10)))]))
+}
+
+#[test]
+fn a_deadline_that_counts_from_the_answer_is_found() {
+    let (plans, defect) = (
+        partitions_after_slow_replies(MAX_CALLS),
+        RedisDefect::CountsFromTheAnswer,
+    );
+    assert!(is_found_by(
+        plans,
+        Violation::TwoHolders,
+        Store::Redis,
+        Defect::Redis(defect)
+    ));
+}
+
+#[test]
+fn a_proof_that_counts_from_the_reply_is_found() {
+    let plans = partitions_after_slow_replies(MAX_CALLS);
+    let defect = Defect::Session(SessionDefect::ProofCountsFromTheReply);
+    assert!(is_found_by(plans, Violation::TwoHolders, Store::Etcd, defect));
+}
+
+#[test]
+fn a_server_that_runs_requests_too_late_is_found() {
+    let defect = Defect::Redis(RedisDefect::RunsLateRequests);
+    assert!(is_found_by(late_requests(), Violation::Leaked, Store::Redis, defect));
+}
+
+#[test]
+fn a_settle_that_does_nothing_is_found() {
+    let defect = Defect::Session(SessionDefect::SettleDoesNothing);
+    assert!(is_found_by(late_requests(), Violation::Leaked, Store::Etcd, defect));
+}
+
+#[test]
+fn waiting_for_signals_alone_is_found() {
+    let defect = Defect::Redis(RedisDefect::OmitsTimeLeft);
+    assert!(is_found(Violation::StillWaiting, || Scenario {
+        recheck: NEVER,
+        ..with_defect(Store::Redis, Object::FencedMutex, defect)
+    }));
+}
+
+#[test]
+fn entries_that_outlive_their_session_are_found() {
+    let defect = Defect::Session(SessionDefect::EntriesOutliveTheirSession);
+    assert!(is_found(Violation::StillWaiting, || with_defect(
+        Store::ZooKeeper,
+        Object::Mutex,
+        defect
+    )));
+}
+
+#[test]
+fn a_server_that_forgets_its_tokens_is_found() {
+    let defect = Defect::Redis(RedisDefect::ForgetsTokens);
+    assert!(is_found(Violation::TokenFell, || with_defect(
+        Store::Redis,
+        Object::Mutex,
+        defect
+    )));
+}
+
+#[test]
+fn falling_tokens_of_a_session_store_are_found() {
+    let defect = Defect::Session(SessionDefect::TokensFall);
+    assert!(is_found(Violation::TokenFell, || with_defect(
+        Store::Etcd,
+        Object::Mutex,
+        defect
+    )));
+}
+
+/// What a client does in secret, in a run without faults.
+#[derive(Clone, Copy, Debug)]
+enum Meddling {
+    UnlocksAMutex,
+    UnlocksAMemberOfASet,
+    UnlocksBesideReaders,
+    UnlocksAnIdleHolder,
+    EndsACooldown,
+    RemovesASemaphore,
+    AddsAPermit,
+    TakesAPermit,
+    CountsDownEarly,
+    CountsDownInBetween,
+    JoinsABarrier,
+    LeavesAKey,
+    Panics,
+}
+
+fn force_unlock(keeper: &Keeper) -> futures_util::future::LocalBoxFuture<'_, ()> {
+    keeper.force_unlock(NAMES[0]).map(drop).boxed_local()
+}
+
+impl Meddling {
+    const ALL: [Self; 13] = [
+        Self::UnlocksAMutex,
+        Self::UnlocksAMemberOfASet,
+        Self::UnlocksBesideReaders,
+        Self::UnlocksAnIdleHolder,
+        Self::EndsACooldown,
+        Self::RemovesASemaphore,
+        Self::AddsAPermit,
+        Self::TakesAPermit,
+        Self::CountsDownEarly,
+        Self::CountsDownInBetween,
+        Self::JoinsABarrier,
+        Self::LeavesAKey,
+        Self::Panics,
+    ];
+
+    fn plot(self) -> (Object, Violation, Meddler) {
+        let count_down: Meddler = |keeper| async { drop(keeper.latch(NAMES[0]).count_down().await) }.boxed_local();
+        match self {
+            Self::UnlocksAMutex => (Object::Mutex, Violation::TwoHolders, force_unlock),
+            Self::UnlocksAMemberOfASet => (Object::AllOf, Violation::TwoHolders, force_unlock),
+            Self::UnlocksBesideReaders => (Object::RwLock, Violation::WriterBesideReader, force_unlock),
+            Self::UnlocksAnIdleHolder => (Object::Mutex, Violation::FailedWithoutFault, force_unlock),
+            Self::EndsACooldown => (Object::JobLock, Violation::JobRanTwice, force_unlock),
+            Self::RemovesASemaphore => (Object::Semaphore, Violation::TooManyPermits, |keeper| {
+                async { drop(keeper.semaphore(NAMES[0]).remove().await) }.boxed_local()
+            }),
+            Self::AddsAPermit => (Object::CountingSemaphore, Violation::TooManyPermits, |keeper| {
+                async { drop(keeper.counting_semaphore(NAMES[0]).release(1).await) }.boxed_local()
+            }),
+            Self::TakesAPermit => (Object::CountingSemaphore, Violation::Miscounted, |keeper| {
+                async {
+                    keeper.counting_semaphore(NAMES[0]).acquire(1).await.unwrap();
+                    std::future::pending().await
+                }
+                .boxed_local()
+            }),
+            Self::CountsDownEarly => (Object::Latch, Violation::LatchOpenedEarly, count_down),
+            Self::CountsDownInBetween => (Object::Latch, Violation::Miscounted, count_down),
+            Self::JoinsABarrier => (Object::Barrier, Violation::BarrierOpenedShort, |keeper| {
+                async { drop(keeper.barrier(NAMES[0], 2).lease(LEASE).wait().await) }.boxed_local()
+            }),
+            Self::LeavesAKey => (Object::Mutex, Violation::Leaked, |keeper| {
+                async { drop(keeper.latch("forgotten").try_set_count(1).await) }.boxed_local()
+            }),
+            Self::Panics => (Object::Mutex, Violation::Panicked, |_| {
+                async {
+                    drop(tokio::spawn(async { panic!("this panic is planted") }).await);
+                    std::future::pending().await
+                }
+                .boxed_local()
+            }),
+        }
+    }
+}
+
+#[test(model = Meddling::ALL)]
+fn a_meddler_is_found(meddling: Meddling) {
+    let (object, violation, meddler) = meddling.plot();
+    assert!(is_found(violation, || Scenario {
+        plan: Plan::default(),
+        meddler: Some(meddler),
+        ..Scenario::random(Store::Redis, object)
+    }));
+}

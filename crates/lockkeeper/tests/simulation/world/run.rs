@@ -1,0 +1,124 @@
+//! Plays one scenario from one seed, on a runtime of its own.
+
+use std::cell::Cell;
+use std::panic;
+use std::rc::Rc;
+use std::sync::Once;
+use std::time::Duration;
+
+use lockkeeper::simulation;
+use tokio::task::LocalSet;
+use tokio::time::sleep;
+
+use super::checker::{Finding, Violation};
+use super::scenario::{Object, Scenario, ms};
+use super::state::World;
+use super::{barrier, holds, latch, leftovers};
+
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) scenario: Scenario,
+    pub(crate) finding: Option<Finding>,
+    /// The guards that callers got, or the waits for a latch or a barrier that succeeded.
+    pub(crate) holds: u64,
+    /// The calls of the clients until the last caller had ended.
+    pub(crate) calls: usize,
+    pub(crate) faults: u64,
+    pub(crate) longest_wait: Duration,
+    /// Every event of the network and the callers. It is empty unless the run was traced.
+    pub(crate) trace: Vec<String>,
+}
+
+impl Outcome {
+    pub(crate) fn violation(&self) -> Option<Violation> {
+        self.finding.as_ref().map(|(violation, _)| *violation)
+    }
+}
+
+thread_local! {
+    static PANICS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Counts this thread's panics. Tokio catches those of background tasks, so no caller would notice them.
+fn panics() -> u64 {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            PANICS.set(PANICS.get() + 1);
+            previous(info);
+        }));
+    });
+    PANICS.get()
+}
+
+/// Runs the usual callers of the scenario's object. The seed also decides what `scenario` draws.
+pub(crate) fn run(seed: u64, is_traced: bool, scenario: impl FnOnce() -> Scenario) -> Outcome {
+    run_with(seed, is_traced, scenario, async |world| match world.scenario.object {
+        Object::Latch => latch::play(world).await,
+        Object::Barrier => barrier::play(world).await,
+        _ => holds::play(world).await,
+    })
+}
+
+pub(crate) fn run_with(
+    seed: u64,
+    is_traced: bool,
+    scenario: impl FnOnce() -> Scenario,
+    play: impl AsyncFnOnce(&Rc<World>) -> Result<(), Finding>,
+) -> Outcome {
+    let (_seeded, panics_before) = (simulation::seed(seed), panics());
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_time().start_paused(true).build().unwrap();
+    LocalSet::new().block_on(&runtime, async {
+        let (world, mut calls) = (Rc::new(World::new(scenario(), is_traced)), 0);
+        let played = async {
+            play(&world).await?;
+            calls = world.faults().calls;
+            leftovers::check(&world).await
+        };
+        tokio::select! {
+            biased;
+            _ = world.finding.wait() => {}
+            () = world.inject_faults() => unreachable!("the network keeps its chooser"),
+            () = meddle(&world) => unreachable!("a meddler never ends"),
+            result = played => result.unwrap_or_else(|finding| world.report(finding)),
+        }
+        let panicked = (panics() > panics_before).then(|| (Violation::Panicked, "see the message above".to_owned()));
+        let faults = world.faults().struck;
+        Outcome {
+            scenario: world.scenario.clone(),
+            finding: panicked.or_else(|| world.finding.get().cloned()),
+            holds: world.holds.get(),
+            calls,
+            faults,
+            longest_wait: world.longest_wait.get(),
+            trace: trace_of(&world),
+        }
+    })
+}
+
+async fn meddle(world: &World) {
+    let Some(meddler) = world.scenario.meddler else {
+        return std::future::pending().await;
+    };
+    loop {
+        sleep(ms(fastrand::u64(1..40))).await;
+        meddler(&world.observer).await;
+    }
+}
+
+fn trace_of(world: &World) -> Vec<String> {
+    let Some(notes) = &world.notes else { return Vec::new() };
+    let mut trace = world.network.trace();
+    trace.append(&mut notes.take());
+    trace.sort_by_cached_key(|line| time_of(line));
+    trace
+}
+
+/// Reads the time at the start of a line, such as `0ns`, `12ms` or `1.5s`.
+fn time_of(line: &str) -> Duration {
+    let time = line.split(' ').next().unwrap();
+    let number = time.trim_end_matches(char::is_alphabetic).parse().unwrap();
+    Duration::from_secs_f64(number) / if time.ends_with("ms") { 1_000 } else { 1 }
+}

@@ -1,0 +1,176 @@
+//! What a run consists of: a store, an object, clients, and a plan of faults.
+
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use lockkeeper::Keeper;
+use lockkeeper::simulation::{RedisDefect, SessionDefect};
+
+use super::plan::Plan;
+use super::turn::Turn;
+
+/// The lease of every hold, and the timeout of every session.
+pub(crate) const LEASE: Duration = Duration::from_secs(3);
+
+pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_millis(500);
+
+/// The permits of each semaphore.
+pub(crate) const PERMITS: u32 = 3;
+
+/// A time that no run reaches.
+pub(crate) const NEVER: Duration = Duration::from_secs(100_000);
+
+pub(crate) const fn ms(milliseconds: u64) -> Duration {
+    Duration::from_millis(milliseconds)
+}
+
+/// One of `values`, at random.
+pub(crate) fn one_of<T, const N: usize>(values: [T; N]) -> T {
+    fastrand::choice(values).unwrap()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Store {
+    Redis,
+    Quorum,
+    Etcd,
+    ZooKeeper,
+    Postgres,
+}
+
+impl Store {
+    pub(crate) const ALL: [Self; 5] = [Self::Redis, Self::Quorum, Self::Etcd, Self::ZooKeeper, Self::Postgres];
+}
+
+/// A planted fault of the servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Defect {
+    Redis(RedisDefect),
+    Session(SessionDefect),
+}
+
+/// What the clients of a run contend for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Object {
+    Mutex,
+    PlainMutex,
+    FencedMutex,
+    FairMutex,
+    RwLock,
+    Election,
+    Semaphore,
+    CountingSemaphore,
+    /// Overlapping sets of three mutexes, and each of them alone.
+    MultiMutex,
+    /// Overlapping sets whose members need a request each.
+    AllOf,
+    AnyOf,
+    JobLock,
+    PlainJobLock,
+    Latch,
+    Barrier,
+}
+
+impl Object {
+    pub(crate) const ALL: [Self; 15] = [
+        Self::Mutex,
+        Self::PlainMutex,
+        Self::FencedMutex,
+        Self::FairMutex,
+        Self::RwLock,
+        Self::Election,
+        Self::Semaphore,
+        Self::CountingSemaphore,
+        Self::MultiMutex,
+        Self::AllOf,
+        Self::AnyOf,
+        Self::JobLock,
+        Self::PlainJobLock,
+        Self::Latch,
+        Self::Barrier,
+    ];
+
+    /// Whether the servers keep no queue, so that the nearest client can win every race after a release.
+    pub(crate) const fn starves_far_clients_on(self, store: Store) -> bool {
+        match store {
+            Store::Redis => !matches!(self, Self::Mutex | Self::FairMutex | Self::Latch | Self::Barrier),
+            Store::Quorum => true,
+            Store::Etcd | Store::ZooKeeper | Store::Postgres => false,
+        }
+    }
+
+    pub(crate) const fn is_supported_on(self, store: Store) -> bool {
+        match store {
+            Store::Redis => true,
+            Store::Quorum => matches!(
+                self,
+                Self::Mutex | Self::PlainMutex | Self::MultiMutex | Self::AllOf | Self::AnyOf
+            ),
+            Store::Etcd | Store::ZooKeeper | Store::Postgres => !matches!(
+                self,
+                Self::PlainMutex | Self::FencedMutex | Self::CountingSemaphore | Self::PlainJobLock
+            ),
+        }
+    }
+}
+
+/// A planted fault: something that a client does again and again, unknown to the checks.
+pub(crate) type Meddler = fn(&Keeper) -> LocalBoxFuture<'_, ()>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Scenario {
+    pub(crate) store: Store,
+    pub(crate) object: Object,
+    pub(crate) plan: Plan,
+    pub(crate) clients: usize,
+    pub(crate) callers_per_client: usize,
+    /// The turns of each caller, by its client, its number there, and the number of the turn.
+    ///
+    /// Without a script, turns are random. They go on until every caller has been served after the last fault.
+    pub(crate) script: Option<fn(usize, usize, usize) -> Option<Turn>>,
+    /// The one-way latencies of the clients. The list repeats if it is too short.
+    pub(crate) latencies: Vec<Duration>,
+    /// The time of the hand-off budget, if it is not the default.
+    pub(crate) handoff_time: Option<Duration>,
+    pub(crate) recheck: Duration,
+    pub(crate) defect: Option<Defect>,
+    pub(crate) meddler: Option<Meddler>,
+}
+
+impl Scenario {
+    /// Three clients with two callers each, and no faults.
+    pub(crate) fn new(store: Store, object: Object) -> Self {
+        Self {
+            store,
+            object,
+            plan: Plan::default(),
+            clients: 3,
+            callers_per_client: 2,
+            script: None,
+            latencies: vec![ms(1)],
+            handoff_time: None,
+            recheck: Duration::from_secs(5),
+            defect: None,
+            meddler: None,
+        }
+    }
+
+    pub(crate) fn random(store: Store, object: Object) -> Self {
+        let max_latency = one_of([1, 1, 3, 8]);
+        // That expected failure has its own test, and would hide every other lack of progress.
+        let distances = if object.starves_far_clients_on(store) { 1 } else { 4 };
+        let mut scenario = Self {
+            clients: fastrand::usize(2..=4),
+            callers_per_client: fastrand::usize(1..=3),
+            latencies: Vec::from_iter((0..distances).map(|_| ms(fastrand::u64(1..=max_latency)))),
+            handoff_time: one_of([None, Some(ms(8))]),
+            // Without faults no signal is lost, so no waiter may depend on this timer.
+            recheck: NEVER,
+            ..Self::new(store, object)
+        };
+        if fastrand::u8(..10) > 0 {
+            (scenario.plan, scenario.recheck) = (Plan::random(store, object), ms(one_of([1_000, 5_000])));
+        }
+        scenario
+    }
+}

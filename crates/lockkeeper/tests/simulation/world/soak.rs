@@ -1,0 +1,70 @@
+//! Runs scenarios from consecutive seeds, and says how to replay the one that fails.
+
+use std::time::Duration;
+
+use super::run::{Outcome, run};
+use super::scenario::Scenario;
+
+fn setting(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+/// The seed of a test's first run.
+pub(crate) fn first_seed() -> u64 {
+    setting("LOCKKEEPER_SEED").unwrap_or_else(|| fastrand::u64(..1 << 48))
+}
+
+/// How much of a list of cases a test runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Extent {
+    /// About a seventh, which the seed chooses.
+    Sample,
+    Whole,
+}
+
+impl Extent {
+    pub(crate) fn of<T>(self, seed: u64, cases: impl Iterator<Item = T>) -> Vec<T> {
+        let mut cases = Vec::from_iter(cases);
+        if matches!(self, Self::Sample) {
+            fastrand::Rng::with_seed(seed).shuffle(&mut cases);
+            cases.truncate(cases.len().div_ceil(7));
+        }
+        cases
+    }
+}
+
+/// How many events of a failed run are printed, unless `LOCKKEEPER_TRACE` asks for another number.
+const TRACE_TAIL: usize = 60;
+
+/// Runs a scenario. After a violation, it runs it again to print the end of its trace.
+pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
+    let outcome = run(seed, false, &scenario);
+    let Some((violation, detail)) = &outcome.finding else {
+        return outcome;
+    };
+    let trace = run(seed, true, &scenario).trace;
+    let shown = setting("LOCKKEEPER_TRACE").map_or(TRACE_TAIL, |lines| lines.try_into().unwrap());
+    let thread = std::thread::current();
+    panic!(
+        "{}\n\n{:?}\n\n{violation:?} {detail}\n\nReplay this run with:\n\
+         LOCKKEEPER_SEED={seed} LOCKKEEPER_HOLDS=1 LOCKKEEPER_LANES=all \
+         cargo test -p lockkeeper --test simulation -- --exact {}",
+        trace[trace.len().saturating_sub(shown)..].join("\n"),
+        outcome.scenario,
+        thread.name().unwrap_or_default(),
+    );
+}
+
+/// Runs random scenarios until they have had this many holds, or as many as `LOCKKEEPER_HOLDS` says.
+pub(crate) fn soak(holds: u64, scenario: impl Fn() -> Scenario) {
+    let (wanted, first) = (setting("LOCKKEEPER_HOLDS").unwrap_or(holds), first_seed());
+    let (mut runs, mut holds, mut faults, mut longest_wait) = (0, 0, 0, Duration::ZERO);
+    while holds < wanted && runs < wanted {
+        let outcome = survive(first.wrapping_add(runs), &scenario);
+        (runs, holds, faults) = (runs + 1, holds + outcome.holds, faults + outcome.faults);
+        longest_wait = longest_wait.max(outcome.longest_wait);
+    }
+    assert!(holds >= wanted, "{runs} runs had only {holds} holds");
+    println!("seed {first}: {runs} runs, {holds} holds, {faults} faults, longest wait {longest_wait:?}");
+}

@@ -1,0 +1,323 @@
+//! The state of one run: its clients, the faults that have struck, and the time limit of each caller.
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use lockkeeper::simulation::{Fault, Link, Network};
+use lockkeeper::{Error, Keeper};
+use tokio::sync::{SetOnce, mpsc};
+use tokio::time::sleep;
+
+use super::checker::{Checker, Finding, Violation};
+use super::guard::NAMES;
+use super::plan::{Mishap, Plan};
+use super::scenario::{LEASE, NEVER, Scenario, ms, one_of};
+use super::stores::{Servers, Victims};
+
+/// The longest that a call may take after the last fault has ended, although the other callers keep contending.
+///
+/// It covers the lease of a crashed holder, the grace periods of crashed waiters, and a recheck after a lost signal.
+pub(crate) const PROGRESS_BOUND: Duration = Duration::from_secs(20);
+
+/// For how long after its end a fault may still fail a call or a hold.
+const AFTERMATH: Duration = LEASE.saturating_mul(2);
+
+/// The least number of rounds of a latch or a barrier.
+const MIN_ROUNDS: u32 = 4;
+
+/// One process.
+#[derive(Clone, Debug)]
+pub(crate) struct Client {
+    pub(crate) link: Link,
+    pub(crate) keeper: Keeper,
+}
+
+impl Client {
+    /// Runs `work` in this process. Returns `None` if the process crashes first.
+    pub(crate) async fn until_crash<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.link.crashed() => None,
+            output = work => (!self.link.is_crashed()).then_some(output),
+        }
+    }
+}
+
+/// What the plan has done so far.
+#[derive(Debug, Default)]
+pub(crate) struct FaultRecord {
+    plan: Plan,
+    /// The calls of the clients.
+    pub(crate) calls: usize,
+    pub(crate) struck: u64,
+    last_struck: Option<Duration>,
+    /// When the last fault ends.
+    pub(crate) end: Duration,
+    /// The same, without the requests that are still on their way.
+    pub(crate) outages_end: Duration,
+    pub(crate) has_crash: bool,
+    /// By how much clocks have stepped back in all.
+    pub(crate) stepped_back: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) struct World {
+    pub(crate) scenario: Scenario,
+    pub(crate) network: Network,
+    pub(crate) servers: Servers,
+    pub(crate) checker: Checker,
+    /// A keeper that no planned fault strikes.
+    pub(crate) observer: Keeper,
+    /// The first violation.
+    pub(crate) finding: SetOnce<Finding>,
+    pub(crate) clients: RefCell<Vec<Option<Client>>>,
+    pub(crate) names: RefCell<Vec<String>>,
+    pub(crate) holds: Cell<u64>,
+    /// The longest time that a call took after the last fault.
+    pub(crate) longest_wait: Cell<Duration>,
+    /// What the callers did, if the run is traced.
+    pub(crate) notes: Option<RefCell<Vec<String>>>,
+    faults: Arc<Mutex<FaultRecord>>,
+    /// When the last long hold or stall ends.
+    delayed_until: Cell<Duration>,
+    rounds: Cell<u32>,
+}
+
+impl World {
+    pub(crate) fn new(scenario: Scenario, is_traced: bool) -> Self {
+        let network = Network::new();
+        network.keep_log(is_traced);
+        let servers = Servers::new(&network, &scenario);
+        let plan = scenario.plan.clone();
+        Self {
+            observer: servers.keeper(&network.link(), Keeper::builder()),
+            clients: RefCell::new(vec![None; scenario.clients]),
+            faults: Arc::new(Mutex::new(FaultRecord {
+                plan,
+                ..FaultRecord::default()
+            })),
+            names: RefCell::new(NAMES.map(String::from).into()),
+            notes: is_traced.then(RefCell::default),
+            checker: Checker::default(),
+            finding: SetOnce::new(),
+            holds: Cell::new(0),
+            longest_wait: Cell::default(),
+            delayed_until: Cell::default(),
+            rounds: Cell::new(0),
+            scenario,
+            network,
+            servers,
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.network.now()
+    }
+
+    /// The process in this place. One that has crashed is replaced.
+    pub(crate) fn client(&self, place: usize) -> Client {
+        let mut clients = self.clients.borrow_mut();
+        let alive = clients[place].take().filter(|client| !client.link.is_crashed());
+        let client = alive.unwrap_or_else(|| {
+            let mut builder = Keeper::builder()
+                .unreachable_after(NEVER)
+                .recheck(self.scenario.recheck);
+            if let Some(time) = self.scenario.handoff_time {
+                builder = builder.handoff_budget(time, 4_000);
+            }
+            let link = self.network.link();
+            link.set_latency(self.scenario.latencies[place % self.scenario.latencies.len()]);
+            let keeper = self.servers.keeper(&link, builder);
+            Client { link, keeper }
+        });
+        clients[place].insert(client).clone()
+    }
+
+    pub(crate) fn report(&self, (violation, detail): Finding) {
+        let _ = self.finding.set((violation, format!("at {:?}: {detail}", self.now())));
+    }
+
+    pub(crate) fn note(&self, client: &Client, what: fmt::Arguments<'_>) {
+        if let Some(notes) = &self.notes {
+            let note = format!("{:?} client {} {what}", self.now(), client.link.number());
+            notes.borrow_mut().push(note);
+        }
+    }
+
+    pub(crate) fn count_hold(&self) {
+        self.holds.set(self.holds.get() + 1);
+    }
+
+    // Faults.
+
+    pub(crate) fn faults(&self) -> MutexGuard<'_, FaultRecord> {
+        self.faults.lock().unwrap()
+    }
+
+    /// Lets the plan strike the clients' calls, until the faults are stopped.
+    pub(crate) async fn inject_faults(&self) {
+        let (faults, (sender, mut mishaps)) = (Arc::clone(&self.faults), mpsc::unbounded_channel());
+        let has_jitter = self.scenario.script.is_none();
+        self.network.choose(move |call| {
+            let mut faults = faults.lock().unwrap();
+            // The first link is the observer's.
+            if call.link == 0 {
+                return None;
+            }
+            faults.calls += 1;
+            let Some(mishap) = faults.plan.strikes(call.at) else {
+                // Without jitter, the same client would win every race.
+                return (has_jitter && fastrand::u8(..4) == 0).then_some(Fault::DelayRequest(ms(1)));
+            };
+            (faults.struck, faults.last_struck) = (faults.struck + 1, Some(call.at));
+            faults.has_crash |= mishap == Mishap::Call(Fault::Crash);
+            if let Mishap::ClockBack(step) = mishap {
+                faults.stepped_back += step;
+            }
+            // Each key lives longer by all steps back.
+            faults.end = faults.end.max(call.at + mishap.duration().max(faults.stepped_back));
+            if !matches!(mishap, Mishap::Call(Fault::DelayRequest(_) | Fault::Repeat(_))) {
+                faults.outages_end = faults.outages_end.max(call.at + mishap.duration());
+            }
+            match mishap {
+                Mishap::Call(fault) => return Some(fault),
+                // A server may be sending this call, so it cannot be changed here.
+                mishap => drop(sender.send((mishap, call.link, call.node))),
+            }
+            None
+        });
+        while let Some((mishap, link, node)) = mishaps.recv().await {
+            let clients = self.clients.borrow();
+            let Some(client) = clients.iter().flatten().find(|client| client.link.number() == link) else {
+                continue;
+            };
+            self.note(client, format_args!("meets {mishap:?} on node {node}"));
+            match self.servers.suffer(mishap, &client.link, node) {
+                Victims::Nobody => {}
+                Victims::Client => self.checker.excuse(Some(link), self.now()),
+                Victims::All => self.checker.excuse(None, self.now()),
+            }
+        }
+    }
+
+    /// Drops the rest of the plan.
+    pub(crate) fn stop_faults(&self) {
+        self.faults().plan = Plan::default();
+    }
+
+    /// Whether a fault is about to strike, or has just struck.
+    pub(crate) fn is_stormy(&self) -> bool {
+        let (faults, now, margin) = (self.faults(), self.now(), ms(50));
+        faults.plan.next_at().is_some_and(|next| next <= now + margin)
+            || faults.last_struck.is_some_and(|last| now <= last + margin)
+    }
+
+    pub(crate) fn is_after_all_faults(&self, time: Duration) -> bool {
+        let faults = self.faults();
+        faults.plan.next_at().is_none() && faults.last_struck.is_none_or(|last| last < time)
+    }
+
+    /// Whether no fault can have affected a call that began at `called`.
+    pub(crate) fn is_calm_since(&self, called: Duration) -> bool {
+        let faults = self.faults();
+        faults.struck == 0 || faults.end + AFTERMATH < called
+    }
+
+    /// Checks that a fault explains the error of a call that began at `called`.
+    pub(crate) fn explain(&self, called: Duration, error: &Error) -> Result<(), Finding> {
+        let is_of_a_fault = error.is_retryable() || error.is_lost() || matches!(error, Error::OutcomeUnknown { .. });
+        if is_of_a_fault && !self.is_calm_since(called) {
+            return Ok(());
+        }
+        Err((Violation::FailedWithoutFault, format!("called at {called:?}: {error}")))
+    }
+
+    // Progress.
+
+    /// Announces that a caller may block the others for this long, which does not count against their bound.
+    pub(crate) fn delays_others(&self, time: Duration) {
+        self.delayed_until.set(self.delayed_until.get().max(self.now() + time));
+    }
+
+    /// Awaits a call, at most for the [`PROGRESS_BOUND`] after the last fault.
+    pub(crate) async fn within_bound<T>(
+        &self,
+        client: &Client,
+        doing: &str,
+        call: impl Future<Output = T>,
+    ) -> Result<T, Finding> {
+        let called = self.now();
+        let waited = || {
+            let undisturbed_from = called.max(self.faults().end).max(self.delayed_until.get());
+            self.now().saturating_sub(undisturbed_from)
+        };
+        let overdue = async {
+            while waited() < PROGRESS_BOUND {
+                sleep(PROGRESS_BOUND - waited()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            // This is first, because its timer must not rescue a future that has lost its waker.
+            () = overdue => {
+                let detail = format!("client {} has been {doing} since {called:?}", client.link.number());
+                Err((Violation::StillWaiting, detail))
+            }
+            output = call => {
+                self.longest_wait.set(self.longest_wait.get().max(waited()));
+                Ok(output)
+            }
+        }
+    }
+
+    // Rounds of latches and barriers.
+
+    /// Makes a call in a random process. Returns `None` if a fault leaves its outcome unknown.
+    pub(crate) async fn call<T: fmt::Debug>(
+        &self,
+        doing: &str,
+        call: impl AsyncFnOnce(&Keeper) -> Result<T, Error>,
+    ) -> Result<Option<T>, Finding> {
+        let (client, called) = (self.client(fastrand::usize(..self.scenario.clients)), self.now());
+        self.note(&client, format_args!("begins {doing}"));
+        let bounded = self.within_bound(&client, doing, call(&client.keeper));
+        let result = client.until_crash(bounded).await.transpose()?;
+        self.note(&client, format_args!("ends {doing}: {result:?}"));
+        match result {
+            Some(Err(error)) => self.explain(called, &error).map(|()| None),
+            result => Ok(result.and_then(Result::ok)),
+        }
+    }
+
+    /// Whether another round is needed. Between the waves of faults, it pauses first.
+    pub(crate) async fn needs_another_round(&self) -> bool {
+        self.rounds.set(self.rounds.get() + 1);
+        if self.rounds.get() <= MIN_ROUNDS || self.is_stormy() {
+            return true;
+        }
+        let is_needed = !self.is_after_all_faults(self.now());
+        sleep(ms(fastrand::u64(..200))).await;
+        is_needed
+    }
+
+    /// The pause before a call of a round. Now and then the others must renew or recheck meanwhile.
+    pub(crate) fn short_pause(&self) -> Duration {
+        match fastrand::u8(..40) {
+            0 => ms(one_of([1_100, 3_500])),
+            _ => ms(one_of([0, fastrand::u64(..4), fastrand::u64(..20)])),
+        }
+    }
+
+    pub(crate) fn first_name(&self) -> String {
+        self.names.borrow()[0].clone()
+    }
+
+    pub(crate) fn new_name(&self) -> String {
+        let mut names = self.names.borrow_mut();
+        let name = format!("name-{}", names.len());
+        names.push(name.clone());
+        name
+    }
+}

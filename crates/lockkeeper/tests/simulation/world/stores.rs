@@ -1,0 +1,123 @@
+//! The simulated stores, behind one type.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{Flavour, Link, ModelOptions, Network, RedisModel, SessionModel, SessionOptions};
+use lockkeeper::{Keeper, KeeperBuilder};
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use super::plan::{Mishap, QUARANTINE};
+use super::scenario::{Defect, LEASE, RESPONSE_LIMIT, Scenario, Store, one_of};
+
+/// Whose holds a mishap may have ended before their deadlines.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Victims {
+    Nobody,
+    Client,
+    All,
+}
+
+#[derive(Debug)]
+pub(crate) enum Servers {
+    Redis(RedisModel, ModelOptions),
+    Session(SessionModel),
+}
+
+impl Servers {
+    pub(crate) fn new(network: &Network, scenario: &Scenario) -> Self {
+        let sessions = |flavour| Self::Session(SessionModel::new(network, flavour));
+        let mut options = ModelOptions {
+            response_limit: RESPONSE_LIMIT,
+            ..ModelOptions::default()
+        };
+        let servers = match scenario.store {
+            Store::Redis => Self::Redis(RedisModel::new(network), options),
+            Store::Quorum => {
+                options.quarantine = scenario.plan.loses_data().then_some(QUARANTINE);
+                Self::Redis(RedisModel::quorum(network, one_of([3, 3, 5])), options)
+            }
+            Store::Etcd => sessions(Flavour::Etcd),
+            Store::ZooKeeper => sessions(Flavour::ZooKeeper),
+            Store::Postgres => sessions(Flavour::Postgres),
+        };
+        match (&servers, scenario.defect) {
+            (Self::Redis(model, _), Some(Defect::Redis(defect))) => model.plant(defect),
+            (Self::Session(model), Some(Defect::Session(defect))) => model.plant(defect),
+            (_, defect) => assert_eq!(defect, None, "a defect of another store"),
+        }
+        servers
+    }
+
+    pub(crate) fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
+        let builder = builder.flush_on_drop(Duration::ZERO);
+        match self {
+            Self::Redis(model, options) => model.keeper_with(link, builder, *options),
+            Self::Session(model) => {
+                let options = SessionOptions {
+                    session_timeout: LEASE,
+                    response_limit: RESPONSE_LIMIT,
+                };
+                model.keeper_with(link, builder, options)
+            }
+        }
+    }
+
+    /// Lets a mishap happen to the server `node`, which `link` has just called.
+    pub(crate) fn suffer(&self, mishap: Mishap, link: &Link, node: usize) -> Victims {
+        match (self, mishap) {
+            (Self::Redis(model, _), Mishap::ClockBack(step)) => model.servers()[node].step_clock_back(step),
+            (Self::Redis(model, _), Mishap::ClockForward(step)) => {
+                model.servers()[node].step_clock_forward(step);
+                return Victims::All;
+            }
+            (Self::Redis(model, options), Mishap::DataLoss) => {
+                model.servers()[node].restart();
+                if options.quarantine.is_none() {
+                    return Victims::All;
+                }
+            }
+            (Self::Redis(model, _), Mishap::WatchesBroken) => model.servers()[node].drop_subscribers(),
+            (Self::Session(model), Mishap::ClockBack(step)) => model.step_clock_back(step),
+            (Self::Session(model), Mishap::ClockForward(step)) => model.step_clock_forward(step),
+            (Self::Session(model), Mishap::WatchesBroken) => model.break_watches(),
+            (Self::Session(model), Mishap::SessionEnded) => {
+                model.end_sessions(link);
+                return Victims::Client;
+            }
+            (Self::Session(model), Mishap::StoreCrash(outage)) => {
+                let model = model.clone();
+                model.crash();
+                spawn_local(async move {
+                    sleep(outage).await;
+                    model.restart();
+                });
+            }
+            _ => unreachable!("{mishap:?} cannot happen to this store"),
+        }
+        Victims::Nobody
+    }
+
+    /// What the servers would keep for ever. A fenced mutex's last token is meant to stay.
+    pub(crate) fn permanent_data(&self) -> Vec<String> {
+        match self {
+            Self::Redis(model, _) => {
+                let keys = model.servers().iter().flat_map(|server| {
+                    let keys = server.keys().into_iter();
+                    keys.filter(|key| server.ttl(key).is_none() && !key.starts_with("redisson_lock_token:"))
+                });
+                keys.collect()
+            }
+            // A later sweep removes records and cooldowns. Each session has an entry for its process.
+            Self::Session(model) => {
+                let names = model
+                    .names()
+                    .into_iter()
+                    .filter(|name| !name.starts_with("lockkeeper_"));
+                let entries = names.flat_map(|name| model.entries(&name));
+                let entries = entries.filter(|(role, _)| *role != "cooldown");
+                entries.map(|entry| format!("{entry:?}")).collect()
+            }
+        }
+    }
+}

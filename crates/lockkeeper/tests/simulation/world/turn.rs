@@ -1,0 +1,116 @@
+//! One turn of a caller: how it waits, how long it holds, and how it releases.
+
+use std::time::Duration;
+
+use lockkeeper::Lease;
+
+use super::scenario::{LEASE, ms, one_of};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    Unlimited,
+    Polling,
+    /// Without a limit, but the future is not polled for this long after its first poll.
+    Stalled(Duration),
+    Try,
+    Within(Duration),
+    /// The future is dropped after this time.
+    Cancelled(Duration),
+}
+
+impl Wait {
+    /// Whether the call must end with a grant.
+    pub(crate) const fn is_patient(self) -> bool {
+        matches!(self, Self::Unlimited | Self::Polling | Self::Stalled(_))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    Unlock,
+    Drop,
+    /// The future of `unlock` is dropped after its first poll.
+    CancelledUnlock,
+    /// The holder extends its lease, works again, and unlocks.
+    Extend,
+    /// A reader upgrades and a writer downgrades, to work again. A job is abandoned. Others unlock.
+    Convert,
+    /// The future of an upgrade or downgrade is dropped after this time.
+    CancelledConvert(Duration),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Turn {
+    /// The time before the call.
+    pub(crate) pause: Duration,
+    pub(crate) wait: Wait,
+    pub(crate) lease: Lease,
+    /// Whether a read-write lock is acquired for reading.
+    pub(crate) reads: bool,
+    pub(crate) work: Duration,
+    pub(crate) end: End,
+}
+
+impl Turn {
+    pub(crate) const fn working(work: Duration) -> Self {
+        Self {
+            pause: Duration::ZERO,
+            wait: Wait::Unlimited,
+            lease: Lease::renewed(LEASE),
+            reads: false,
+            work,
+            end: End::Unlock,
+        }
+    }
+
+    /// A long enough turn to keep the object busy at little cost, while nothing else happens.
+    pub(crate) fn slow() -> Self {
+        let turn = Self::short();
+        Self {
+            work: ms(fastrand::u64(20..100)),
+            pause: turn.pause * if turn.wait.is_patient() { 1 } else { 8 },
+            ..turn
+        }
+    }
+
+    /// A turn for the time of the faults. Now and then it needs renewals, or its caller is not polled.
+    pub(crate) fn random() -> Self {
+        let mut turn = Self::short();
+        match fastrand::u8(..100) {
+            0..=2 => turn.work = ms(one_of([1_100, 2_500, 6_000])),
+            3 => turn.wait = Wait::Stalled(ms(one_of([700, 1_500, 4_000]))),
+            _ => {}
+        }
+        turn
+    }
+
+    fn short() -> Self {
+        let soon = || ms(one_of([fastrand::u64(..4), fastrand::u64(..30)]));
+        let wait = match fastrand::u8(..20) {
+            0..=1 => Wait::Try,
+            2..=3 => Wait::Within(one_of([soon(), soon(), ms(700)])),
+            4..=6 => Wait::Cancelled(one_of([soon(), soon(), ms(700)])),
+            7 => Wait::Polling,
+            _ => Wait::Unlimited,
+        };
+        Self {
+            pause: one_of([Duration::ZERO, soon()]),
+            wait,
+            lease: if fastrand::u8(..8) == 0 {
+                Lease::fixed(LEASE)
+            } else {
+                Lease::renewed(LEASE)
+            },
+            reads: fastrand::bool(),
+            work: ms(one_of([0, 1, 1, fastrand::u64(..10)])),
+            end: match fastrand::u8(..16) {
+                0..=3 => End::Drop,
+                4 => End::CancelledUnlock,
+                5 => End::Extend,
+                6..=8 => End::Convert,
+                9 => End::CancelledConvert(soon()),
+                _ => End::Unlock,
+            },
+        }
+    }
+}
