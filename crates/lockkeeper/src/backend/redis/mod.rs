@@ -44,6 +44,7 @@ mod script_tests;
 mod tests;
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
@@ -83,6 +84,8 @@ pub(crate) struct RedisEngine {
     background: Arc<ReconnectingConnection>,
     foreground: RwLock<Vec<Arc<ReconnectingConnection>>>,
     confirming: Option<Arc<ConfirmingPool>>,
+    /// Whether replicas confirm grants, and the address is not yet known to stand for a single server.
+    needs_sharding_check: AtomicBool,
     signals: Arc<SignalTable>,
     updates: optimistic::Updates,
 }
@@ -95,6 +98,7 @@ impl RedisEngine {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
             confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
+            needs_sharding_check: AtomicBool::new(server.config.replicas > 0 && !server.config.of_cluster),
             signals: signals::start(&server, &keeper),
             updates: optimistic::Updates::new(&server, &keeper),
             server,
@@ -166,12 +170,12 @@ impl RedisEngine {
     }
 
     /// Refuses settings that ask one server for a promise about all keys, if the address stands for several.
-    async fn check_not_sharded(&self) -> Result<(), StepError> {
+    async fn check_not_sharded(&self, limit: Duration) -> Result<(), StepError> {
         let config = &self.server.config;
         if config.has_sentinels() || config.replicas == 0 && config.quarantine.is_none() {
             return Ok(());
         }
-        let (background, limit) = (Arc::clone(&self.background), config.options.response_limit);
+        let background = Arc::clone(&self.background);
         let sharding = self.on_keeper(async move {
             let until = Instant::now() + limit;
             Ok(timeout_at(until, background.connection(until).await?.sharding()).await)
@@ -251,7 +255,9 @@ impl Engine for RedisEngine {
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.reach().await.map_err(connecting_error)?;
-            self.check_not_sharded().await.map_err(connecting_error)?;
+            let limit = self.server.config.options.response_limit;
+            self.check_not_sharded(limit).await.map_err(connecting_error)?;
+            self.needs_sharding_check.store(false, Ordering::Relaxed);
             if self.confirming.is_none() && self.server.config.has_sentinels() {
                 self.warn_of_split_brain();
             }
@@ -259,8 +265,15 @@ impl Engine for RedisEngine {
         })
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+    fn perform(&self, lane: Lane, step: Step, mut limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
+            // A lazy keeper is in use before it is ready, and even if it never will be.
+            if matches!(step, Step::Acquire(_)) && self.needs_sharding_check.load(Ordering::Relaxed) {
+                let began = Instant::now();
+                Box::pin(self.check_not_sharded(limit)).await?;
+                self.needs_sharding_check.store(false, Ordering::Relaxed);
+                limit = limit.saturating_sub(began.elapsed());
+            }
             let began = has_several_names(&step).then(Instant::now);
             let result = if let Some(connection) = self.choose(lane) {
                 perform(&connection, self.confirming.as_deref(), &step, limit).await
