@@ -2,3 +2,4 @@
 
 mod holds;
 mod objects;
+mod server;

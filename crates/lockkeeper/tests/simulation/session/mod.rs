@@ -1,5 +1,6 @@
 //! The session engine on the model of etcd, ZooKeeper and PostgreSQL.
 
+mod backlog;
 mod local_handoff;
 mod model;
 mod multi;

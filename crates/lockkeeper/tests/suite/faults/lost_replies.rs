@@ -235,7 +235,7 @@ async fn on_postgres() {
     lose_each_reply(&ALL, &routes.await, &(server.url() + &query)).await;
 }
 
-#[test(long, multi_thread)]
+#[test(stores, multi_thread)]
 async fn on_redis() {
     let servers = [RedisServer::start()];
     let routes = proxied(&servers, |address| format!("redis://{address}"));

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal};
-use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use redis::cmd;
 
-use crate::fixture::spawn;
+use super::cluster::patient_cluster;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{HOUR, spawn};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -35,6 +37,7 @@ impl Vault {
             let password = *vault.0.lock().unwrap();
             assert_ne!(password, "panic at once");
             async move {
+                // untimed: the function must be able to use the timers of a runtime.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 match password {
                     "fail" => Err("the vault is sealed".into()),
@@ -111,7 +114,7 @@ async fn a_single_server() {
     starts_first_and_follows_the_password(&server.url(), &[&server], &[]).await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn sentinels() {
     let group = ReplicatedGroup::builder()
         .replicas(1)
@@ -121,16 +124,16 @@ async fn sentinels() {
     starts_first_and_follows_the_password(&group.url(), &[&group.nodes()[0]], group.sentinels()).await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_cluster() {
-    let cluster = RedisCluster::start(2, false).await;
+    let cluster = patient_cluster(2).await;
     // A listing also finds the masters by itself.
     let mut scan = Keeper::connect_lazy(&cluster.url()).unwrap().scan("*").unwrap();
     assert!(scan.next().await.unwrap().is_none());
     starts_first_and_follows_the_password(&cluster.url(), &cluster.nodes().collect::<Vec<_>>(), &[]).await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_quorum() {
     let (masters, url) = independent_masters(3);
     starts_first_and_follows_the_password(&url, &masters.iter().collect::<Vec<_>>(), &[]).await;
@@ -168,7 +171,7 @@ fn the_blocking_keeper() {
     assert!(!error.to_string().contains("shop"), "{error}");
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_faulty_credentials_function_fails_only_its_attempt() {
     let server = server_with_user();
     let vault = Vault::new("fail");
@@ -203,6 +206,7 @@ async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
     let vault = Vault::new("hang");
     let keeper = vault.builder().connect_lazy("redis+cluster://127.0.0.1:1").unwrap();
     let mutex = keeper.mutex("job");
+    // untimed: the call never ends, so any limit drops it.
     assert!(tokio::time::timeout(BRIEFLY / 8, mutex.lock()).await.is_err());
     assert!(!keeper.close().await.timed_out);
     drop((keeper, mutex));
@@ -224,28 +228,20 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
         }
         async { Ok(Credentials::password("right").user("shop")) }
     });
-    let keeper = builder.connect(&server.url()).await.unwrap();
-    let guard = keeper
-        .mutex("job")
-        .lease(Lease::renewed(Duration::from_secs(4)))
-        .lock()
-        .await
-        .unwrap();
+    let clock = SteeredClock::running();
+    let keeper = builder.clock(clock.clone()).connect(&server.url()).await.unwrap();
+    let guard = keeper.mutex("job").lease(Lease::renewed(HOUR)).lock().await.unwrap();
     let peer = Keeper::connect(&server.url()).await.unwrap();
     let _busy = peer.mutex("{job}:busy").lock().await.unwrap();
 
     // A waiter makes the keeper's thread open the signal connection.
     blocks.store(true, Ordering::SeqCst);
-    let _waiter = spawn(async move { keeper.mutex("{job}:busy").wait(SOON).lock().await });
+    let _waiter = spawn(async move { keeper.mutex("{job}:busy").wait(HOUR).lock().await });
     wait_until("the function blocks", SOON, async || !blocks.load(Ordering::SeqCst)).await;
-    let mut last = guard.remaining();
-    wait_until("a renewal", SOON, async || {
-        std::mem::replace(&mut last, guard.remaining()) < last
-    })
-    .await;
+    clock.until_renewed(|| guard.remaining()).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
     let passwords = ["one", "two", "three"];
     let servers = passwords.map(|password| RedisServer::builder().password(password).start());
@@ -265,7 +261,7 @@ async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
     }
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_client_of_the_driver_gives_address_password_and_database() {
     let server = RedisServer::builder().password("hunter2").start();
     let client = redis::Client::open(server.url_for_db(3)).unwrap();

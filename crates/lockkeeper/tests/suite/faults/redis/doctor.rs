@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{
-    ManagedRedis, Matcher, Proxy, RedisCluster, RedisServer, Restriction, independent_masters, wait_until,
-};
+use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, independent_masters, wait_until};
+
+use super::cluster::patient_cluster;
 
 async fn diagnose(url: &str) -> Diagnosis {
     Keeper::builder()
@@ -72,9 +72,9 @@ async fn everything_works_on_one_server_and_no_quarantine_begins() {
     assert_empty([&server]).await;
 }
 
-#[test(wire)]
+#[test(timed)]
 async fn everything_works_on_a_cluster() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     assert_healthy(&diagnose(&cluster.url()).await);
     assert_empty(cluster.nodes()).await;
 
@@ -84,7 +84,7 @@ async fn everything_works_on_a_cluster() {
     assert_empty(cluster.nodes()).await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_quorum_names_what_it_does_not_offer() {
     let (servers, url) = independent_masters(3);
     let report = diagnose(&url).await;
@@ -93,7 +93,7 @@ async fn a_quorum_names_what_it_does_not_offer() {
     assert_empty(&servers).await;
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn the_guides_user_is_not_warned_of_other_objects() {
     let guide = include_str!("../../../../src/guide/security.md");
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
@@ -118,67 +118,58 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
 
-#[test(wire)]
-async fn a_missing_command_is_found_by_the_trial_that_needs_it() {
-    let check = async |lacking: &str, parameters: &str, what, verdict, detail, id| {
-        let (server, url) = user(&format!("~* &* +@all {lacking}"));
-        let report = diagnose(&(url + parameters)).await;
-        assert_trial(&report, what, verdict, detail);
-        assert!(severity(&report, id).is_some(), "{lacking}: {report:#?}");
-        assert_empty([&server]).await;
+#[test(stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-getex"])]
+async fn a_missing_command_is_found_by_the_trial_that_needs_it(lacking: &'static str) {
+    let (parameters, what, verdict, detail, id) = match lacking {
+        "-subscribe" => ("", "signal", Verdict::Slow, "NOPERM", "no-signals"),
+        "-ping" => ("", "heartbeat", Verdict::Slow, "'ping'", "no-signals"),
+        "-publish" => ("", "signal", Verdict::Slow, "delivered no signal", "no-signals"),
+        "-hdel -unlink" => ("", "mutex", Verdict::Fails, "releasing", "cannot-lock"),
+        "-scan" => ("", "listing", Verdict::Forbidden, "'scan'", "permissions"),
+        "-wait" => ("?replicas=1", "mutex", Verdict::Forbidden, "'wait'", "permissions"),
+        _ => ("?quarantine=1m", "renewal", Verdict::Works, "", "quarantine-hidden"),
     };
-    tokio::join!(
-        check("-subscribe", "", "signal", Verdict::Slow, "NOPERM", "no-signals"),
-        check("-ping", "", "heartbeat", Verdict::Slow, "'ping'", "no-signals"),
-        check(
-            "-publish",
-            "",
-            "signal",
-            Verdict::Slow,
-            "delivered no signal",
-            "no-signals"
-        ),
-        check("-hdel -unlink", "", "mutex", Verdict::Fails, "releasing", "cannot-lock"),
-        check("-scan", "", "listing", Verdict::Forbidden, "'scan'", "permissions"),
-        check(
-            "-wait",
-            "?replicas=1",
-            "mutex",
-            Verdict::Forbidden,
-            "'wait'",
-            "permissions"
-        ),
-        check(
-            "-getex",
-            "?quarantine=1m",
-            "renewal",
-            Verdict::Works,
-            "",
-            "quarantine-hidden"
-        ),
+    let (server, url) = user(&format!("~* &* +@all {lacking}"));
+    let report = diagnose(&(url + parameters)).await;
+    assert_trial(&report, what, verdict, detail);
+    assert!(severity(&report, id).is_some(), "{report:#?}");
+    assert_empty([&server]).await;
+}
+
+#[test(
+    stores = [Restriction::ChecksSlots, Restriction::Dragonfly],
+    timed = [Restriction::RoutesByFirstKey],
+    long = [Restriction::Renamed(&WITHHELD_COMMANDS), Restriction::Forbidden(&WITHHELD_COMMANDS)]
+)]
+async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
+    let is_sharded = matches!(restriction, Restriction::ChecksSlots | Restriction::RoutesByFirstKey);
+    let redis = ManagedRedis::start(restriction).await;
+    let report = diagnose(redis.url()).await;
+    assert_healthy(&report);
+    assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
+    assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
+    assert_empty(redis.servers()).await;
+}
+
+/// A keeper may open connections at its first lock. That delay says nothing about the objects.
+#[test(timed)]
+async fn a_slow_first_lock_does_not_count_as_a_slow_trial() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let (url, first) = (
+        proxy.url(),
+        proxy.on(Matcher::scripts().containing(":doctor-")).hold_replies(),
     );
+    let (report, ()) = tokio::join!(diagnose(&url), async {
+        first.fired().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        first.release();
+    });
+    assert_trial(&report, "mutex", Verdict::Works, "acquired in");
+    assert_healthy(&report);
 }
 
-#[test(wire)]
-async fn stand_ins_for_rented_redis_work() {
-    let cases = [
-        (Restriction::ChecksSlots, true),
-        (Restriction::RoutesByFirstKey, true),
-        (Restriction::Renamed(&WITHHELD_COMMANDS), false),
-        (Restriction::Forbidden(&WITHHELD_COMMANDS), false),
-        (Restriction::Dragonfly, false),
-    ];
-    for (restriction, is_sharded) in cases {
-        let redis = ManagedRedis::start(restriction).await;
-        let report = diagnose(redis.url()).await;
-        assert_healthy(&report);
-        assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
-        assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
-        assert_empty(redis.servers()).await;
-    }
-}
-
-#[test(wire)]
+#[test(timed)]
 async fn a_distant_server_is_slow() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -193,7 +184,7 @@ async fn a_distant_server_is_slow() {
     assert_trial(&diagnose(&proxy.url()).await, "election", Verdict::Slow, "acquired in");
 }
 
-#[test(wire)]
+#[test(long)]
 async fn a_renewal_that_does_not_arrive_is_found() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
@@ -209,7 +200,7 @@ async fn a_renewal_that_does_not_arrive_is_found() {
     assert_eq!(severity(&report, "cannot-lock"), Some(Severity::Serious));
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn a_cancelled_diagnosis_cleans_up() {
     let server = RedisServer::start();
     let url = server.url();

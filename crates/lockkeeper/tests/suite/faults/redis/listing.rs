@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
-use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
 use redis::cmd;
+
+use super::cluster::patient_cluster;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -97,15 +99,13 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
 async fn unrelated_keys_are_not_inspected() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.expect("a server");
+    let mut all = redis::pipe();
     for number in 0..200 {
-        for words in [
-            &["SET", &format!("page:{number}"), "<p>a cached page</p>", "PX", "600000"][..],
-            &["SET", &format!("setting:{number}"), "on"],
-            &["SADD", &format!("tags:{number}"), "new"],
-        ] {
-            ask(&server, words).await;
-        }
+        all.pset_ex(format!("page:{number}"), "<p>a cached page</p>", 600_000);
+        all.set(format!("setting:{number}"), "on");
+        all.sadd(format!("tags:{number}"), "new");
     }
+    all.exec_async(&mut server.connection().await).await.unwrap();
     let _guard = keeper.mutex("order:7").lock().await.expect("it is free");
     let before = server.calls("evalsha").await;
     assert!(listed(&keeper, "*").await.expect("a list").keys().eq(["order:7"]));
@@ -170,9 +170,9 @@ async fn listing_scans_in_small_steps_and_never_uses_keys() {
     drop(guard);
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn every_master_of_a_cluster_is_listed() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();
     let mut guards = Vec::new();
     let mut shards = BTreeMap::new();
@@ -187,7 +187,7 @@ async fn every_master_of_a_cluster_is_listed() {
     assert_eq!(listed(&keeper, "order:*").await.unwrap().len(), 40);
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(3).start().await;
     let keeper = Keeper::connect(&group.url()).await.unwrap();
@@ -210,7 +210,7 @@ async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     .await;
 }
 
-#[test(wire, multi_thread)]
+#[test(stores, multi_thread)]
 async fn a_quorum_is_listed_while_a_minority_is_away() {
     let nodes = [RedisServer::start(), RedisServer::start(), RedisServer::start()];
     let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::redis::scripts;
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal, RwLockWriteGuard};
 use lockkeeper_testkit::managed::{WITHHELD_COMMANDS, twemproxy};
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, wait_until};
 use redis::cmd;
+
+use crate::fixture::HOUR;
+use crate::fixture::clock::SteeredClock;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -39,31 +42,42 @@ async fn assert_held(other: &Keeper, layout: Layout, names: &[String], restricti
     }
 }
 
-#[test(stores)]
-async fn holds_that_are_renewed_together_stay_held() {
-    join_all(SHARDED.map(async |restriction| {
-        let redis = ManagedRedis::start(restriction).await;
-        let keeper = Keeper::connect(redis.url()).await.unwrap();
-        let lease = Lease::renewed(Duration::from_secs(4));
-        let mut names = names();
-        let rwlock = |name| keeper.rwlock(format!("{name}/w")).lease(lease);
-        let single: Vec<_> = names.iter().map(rwlock).collect();
-        let guards = join_all(single.iter().map(|lock| lock.write())).await;
-        // Few names are renewed in another way than many.
-        let pair = names.split_off(names.len() - 2);
-        let other = Keeper::connect(redis.url()).await.unwrap();
-        let many = keeper.multi_mutex(&names).lease(lease).lock().await.unwrap();
-        let few = other.multi_mutex(&pair).lease(lease).lock().await.unwrap();
-        tokio::time::sleep(lease.duration()).await;
-        let states = guards.iter().map(|guard| guard.as_ref().unwrap().state());
-        for state in states.chain([many.state(), few.state()]) {
-            assert!(!matches!(state, HoldState::Lost(_)), "{restriction:?}: {state:?}");
-        }
-    }))
-    .await;
+#[test(stores = SHARDED)]
+async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
+    let (redis, clock) = (ManagedRedis::start(restriction).await, SteeredClock::running());
+    let connect = async || {
+        Keeper::builder()
+            .clock(clock.clone())
+            .connect(redis.url())
+            .await
+            .unwrap()
+    };
+    let (keeper, other, lease) = (connect().await, connect().await, Lease::renewed(HOUR));
+    let mut names = names();
+    let write = async |name| keeper.rwlock(format!("{name}/w")).lease(lease).write().await.unwrap();
+    let guards = join_all(names.iter().map(write)).await;
+    // Few names are renewed in another way than many.
+    let pair = names.split_off(names.len() - 2);
+    let many = keeper.multi_mutex(&names).lease(lease).lock().await.unwrap();
+    let few = other.multi_mutex(&pair).lease(lease).lock().await.unwrap();
+    let of_sets = || many.remaining().min(few.remaining());
+    let shortest = || {
+        guards
+            .iter()
+            .map(RwLockWriteGuard::remaining)
+            .fold(of_sets(), Duration::min)
+    };
+    clock.until_renewed(shortest).await;
+    for state in guards
+        .iter()
+        .map(RwLockWriteGuard::state)
+        .chain([many.state(), few.state()])
+    {
+        assert_eq!(state, HoldState::Held);
+    }
 }
 
-#[test(stores)]
+#[test(long)]
 async fn a_multi_mutex_excludes_the_callers_of_each_name() {
     for restriction in SHARDED {
         let redis = ManagedRedis::start(restriction).await;
@@ -190,17 +204,37 @@ async fn a_missing_command_that_is_needed_is_named() {
     }
 }
 
-/// The proxy sends `WAIT` and `INFO` to one server, which says nothing about the others.
-#[test(stores)]
-async fn promises_that_need_one_server_are_refused_behind_a_proxy() {
-    let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
-    for parameters in ["replicas=1", "quarantine=1m"] {
-        let connected = Keeper::connect(&format!("{}?{parameters}", redis.url())).await;
-        assert_refused(connected, "several servers");
+/// The proxy sends `WAIT` to one server, which says nothing about the others.
+#[test(stores = [Restriction::RoutesByFirstKey, Restriction::IgnoresHashTags])]
+async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restriction) {
+    let redis = ManagedRedis::start(restriction).await;
+    let (url, cause) = (format!("{}?replicas=1", redis.url()), "replicas needs a single server");
+    assert_refused(Keeper::connect(&url).await, cause);
+    // A lazy keeper cannot fail when it is created, so its calls must.
+    let lazy = Keeper::connect_lazy(&url).unwrap();
+    for _ in 0..2 {
+        assert_refused(lazy.mutex("a").wait(PATIENCE).lock().await, cause);
     }
 }
 
+/// One server that checks slots still has all keys, so its replicas can confirm them.
 #[test(stores)]
+async fn confirmation_by_replicas_is_asked_of_a_server_that_checks_slots() {
+    let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
+    let keeper = Keeper::connect(&format!("{}?replicas=1", redis.url())).await.unwrap();
+    let error = keeper.mutex("a").wait(PATIENCE).lock().await.unwrap_err();
+    assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
+}
+
+/// The proxy sends `INFO` to one server, which says nothing about the others.
+#[test(stores)]
+async fn a_quarantine_is_refused_behind_a_proxy() {
+    let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
+    let connected = Keeper::connect(&format!("{}?quarantine=1m", redis.url())).await;
+    assert_refused(connected, "several servers");
+}
+
+#[test(timed)]
 async fn a_lost_hold_names_the_failure_of_its_renewal() {
     let redis = ManagedRedis::start(Restriction::Forbidden(&["WAIT"])).await;
     let keeper = Keeper::connect(redis.url()).await.unwrap();

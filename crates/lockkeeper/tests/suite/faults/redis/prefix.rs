@@ -21,6 +21,7 @@ async fn listed(keeper: &Keeper, pattern: &str) -> Vec<String> {
     names
 }
 
+#[test(wire = [Topology::Single], stores = [Topology::Sentinel, Topology::Cluster, Topology::Quorum])]
 async fn prefixes_keep_names_apart(topology: Topology) {
     let deployment = Checkout::of(topology).await;
     let url = deployment.url();
@@ -61,26 +62,6 @@ async fn prefixes_keep_names_apart(topology: Topology) {
 }
 
 #[test(wire)]
-async fn prefixes_keep_names_apart_on_one_server() {
-    prefixes_keep_names_apart(Topology::Single).await;
-}
-
-#[test(wire)]
-async fn prefixes_keep_names_apart_behind_sentinels() {
-    prefixes_keep_names_apart(Topology::Sentinel).await;
-}
-
-#[test(wire)]
-async fn prefixes_keep_names_apart_on_a_cluster() {
-    prefixes_keep_names_apart(Topology::Cluster).await;
-}
-
-#[test(wire)]
-async fn prefixes_keep_names_apart_on_a_quorum() {
-    prefixes_keep_names_apart(Topology::Quorum).await;
-}
-
-#[test(wire)]
 async fn waiters_listen_on_the_channels_of_the_prefixed_name() {
     let server = RedisServer::start();
     let url = server.url();
@@ -106,7 +87,7 @@ async fn waiters_listen_on_the_channels_of_the_prefixed_name() {
     locked.unwrap().unlock().await.unwrap();
 }
 
-#[test(wire)]
+#[test(stores)]
 async fn the_doctor_tries_every_object_under_the_prefix() {
     // This user may use the trials' names only with the prefix.
     let rules = "on >secret +@all &* ~*shop:trial:* ~lockkeeper_*";
@@ -121,7 +102,7 @@ async fn the_doctor_tries_every_object_under_the_prefix() {
     );
 }
 
-#[test(wire)]
+#[test]
 async fn the_doctor_counts_the_prefix_before_it_connects() {
     let url = format!("redis://127.0.0.1:1?prefix={}", "p".repeat(100));
     let diagnosed = Keeper::builder().diagnose(&url, Some(&"n".repeat(400))).await;

@@ -9,11 +9,12 @@ use lockkeeper_testkit::{RedisCluster, real_time, wait_until};
 use redis::cmd;
 use tokio::task::JoinSet;
 
-use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, soon};
+use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, patient_cluster, soon, steered_keeper};
+use crate::fixture::HOUR;
 
 #[test(stores, multi_thread)]
 async fn a_slot_that_moves_takes_its_locks_along() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let slot = cluster.slot("{moving}").await;
     let index = cluster.first_master_of(slot);
@@ -44,20 +45,19 @@ async fn a_slot_that_moves_takes_its_locks_along() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn an_orderly_failover_keeps_held_locks() {
     let cluster = RedisCluster::start(3, true).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let ((first, clock), second) = (steered_keeper(&cluster).await, keeper(&cluster).await);
     let name = name_on(&cluster, 0).await;
-    let lease = Lease::renewed(Duration::from_secs(4));
+    let lease = Lease::renewed(HOUR);
     let held = first.mutex(&name).lease(lease).lock().await.unwrap();
     let waiting = tokio::spawn({
         let mutex = second.mutex(&name);
         async move { mutex.lock().await }
     });
     cluster.fail_over(0).await;
-    // Longer than the lease: it is renewed on the new master.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    clock.until_renewed(|| held.remaining()).await;
     assert_eq!(held.state(), HoldState::Held);
     assert!(exists(cluster.replica(0), &name).await);
     assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
@@ -65,7 +65,7 @@ async fn an_orderly_failover_keeps_held_locks() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let cluster = RedisCluster::start(3, true).await;
     let keeper = keeper(&cluster).await;
@@ -94,7 +94,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
 }
 
 /// When a whole shard is down, its locks fail with the reason and all other locks keep working.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_shard_that_is_down_fails_alone() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -131,7 +131,7 @@ async fn a_shard_that_is_down_fails_alone() {
 }
 
 /// A shard that does not answer must not hold up the renewals of others, however many there are.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -164,7 +164,7 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
 }
 
 /// After a failover, the replicated queue is still served and holds do not overlap.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let cluster = RedisCluster::start(3, true).await;
     let name = name_on(&cluster, 0).await;
@@ -194,6 +194,6 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     cluster.fail_over(0).await;
     guard.unlock().await.unwrap();
     while let Some(before) = soon("the next waiter", waiting.join_next()).await {
-        assert_eq!(before.unwrap(), 0, "two had the lock");
+        assert_eq!(before.unwrap(), 0, "two holders");
     }
 }

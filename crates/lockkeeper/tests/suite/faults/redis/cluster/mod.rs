@@ -7,12 +7,27 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, Refusal, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, Refusal, RwLockReadGuard, Unlocked};
 use lockkeeper_testkit::{RedisCluster, RedisServer, real_time, wait_until};
 use redis::cmd;
 
+use crate::fixture::HOUR;
+use crate::fixture::clock::SteeredClock;
+
 /// The time limit for a hung test. It allows for a failover of several seconds.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
+
+/// Masters without replicas, which do not take a stalled node for a failed one.
+pub(crate) async fn patient_cluster(masters: usize) -> RedisCluster {
+    RedisCluster::start_with(masters, false, |node| node.config("cluster-node-timeout", "10000")).await
+}
+
+/// A keeper whose renewals the test makes due.
+async fn steered_keeper(cluster: &RedisCluster) -> (Keeper, SteeredClock) {
+    let clock = SteeredClock::running();
+    let keeper = Keeper::builder().clock(clock.clone()).connect(&cluster.url()).await;
+    (keeper.expect("a running cluster"), clock)
+}
 
 pub(crate) async fn keeper(cluster: &RedisCluster) -> Keeper {
     Keeper::connect(&cluster.url()).await.expect("a running cluster")
@@ -43,7 +58,7 @@ pub(crate) async fn exists(node: &RedisServer, key: &str) -> bool {
 /// With a single-server URL, a cluster node refuses most names. The error suggests the cluster URL.
 #[test(stores, multi_thread)]
 async fn a_cluster_node_behind_a_single_server_url_is_reported() {
-    let cluster = RedisCluster::start(2, false).await;
+    let cluster = patient_cluster(2).await;
     let keeper = Keeper::connect(&cluster.master(0).url()).await.unwrap();
     let name = name_on(&cluster, 1).await;
     let error = keeper.mutex(&name).try_lock().await.unwrap_err();
@@ -52,7 +67,7 @@ async fn a_cluster_node_behind_a_single_server_url_is_reported() {
 
 #[test(stores, multi_thread)]
 async fn every_name_is_locked_on_its_own_shard() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for number in 0..30 {
         let name = match number % 3 {
@@ -79,7 +94,7 @@ async fn every_name_is_locked_on_its_own_shard() {
 /// Helper keys share the slot of the name. From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
@@ -113,13 +128,13 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
 /// Redisson's testInCluster and the other read-write lock operations, on every shard.
 #[test(stores, multi_thread)]
 async fn read_write_locks_live_on_the_shard_of_their_name() {
-    let cluster = RedisCluster::start(3, false).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let cluster = patient_cluster(3).await;
+    let ((first, clock), second) = (steered_keeper(&cluster).await, keeper(&cluster).await);
     let mut renewed = Vec::new();
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
         for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
-            let lease = Lease::renewed(Duration::from_secs(2));
+            let lease = Lease::renewed(HOUR);
             let (lock, other) = (first.rwlock(&name).lease(lease), second.rwlock(&name));
             let (reader, beside) = (lock.read().await.unwrap(), other.read().await.unwrap());
             assert!(exists(cluster.master(index), &name).await);
@@ -147,7 +162,8 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
         }
     }
     // Let renewal batches run on several shards.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    let shortest = || renewed.iter().map(RwLockReadGuard::remaining).min().unwrap();
+    clock.until_renewed(shortest).await;
     for reader in renewed {
         assert_eq!(reader.state(), HoldState::Held);
         assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
@@ -159,7 +175,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
 /// Redisson's layout has one exception: a latch whose name contains a hash tag. From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
@@ -236,10 +252,10 @@ pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
 }
 
 /// Each slot needs a request of its own, and none of them waits for the answer to another.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     const SLOTS: usize = 1_000;
-    let cluster = RedisCluster::start(1, false).await;
+    let cluster = patient_cluster(1).await;
     let keeper = keeper(&cluster).await;
     // The first renewal opens the renewal connection.
     let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(2)));
@@ -291,7 +307,7 @@ async fn names_in_slots_of_their_own(cluster: &RedisCluster, count: usize) -> Ve
 
 #[test(stores, multi_thread)]
 async fn one_seed_node_is_enough_and_none_is_an_error() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let url = format!("redis+cluster://127.0.0.1:1,{}", cluster.master(2).address());
     let keeper = Keeper::connect(&url).await.unwrap();
     for index in 0..3 {

@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use lockkeeper_testkit::{RedisCluster, assert_invalid, wait_until};
 use redis::cmd;
 
-use super::{SOON, exists, keeper, listened, name_on, soon};
+use super::{SOON, exists, keeper, listened, name_on, patient_cluster, soon};
 use crate::conformance::multi::overlap;
 use crate::fixture::spawn;
 
@@ -36,7 +36,7 @@ async fn all_become_free(cluster: &RedisCluster, names: &[String; 3]) {
 }
 
 /// From mike-marcacci/node-redlock#64.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -69,7 +69,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
 }
 
 /// Names in the same slot are acquired by one request. From mike-marcacci/node-redlock#64.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn names_that_share_a_slot_are_taken_by_one_script() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -92,7 +92,7 @@ async fn names_that_share_a_slot_are_taken_by_one_script() {
 /// From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn one_busy_name_on_any_shard_leaves_the_others_free() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let names = names(&cluster).await;
     for (index, name) in names.iter().enumerate() {
@@ -123,7 +123,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
 /// From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn another_kind_on_any_shard_is_reported_by_its_name() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let keeper = keeper(&cluster).await;
     let names = names(&cluster).await;
     for (index, name) in names.iter().enumerate() {
@@ -144,14 +144,14 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
 }
 
 /// Sets that span shards neither deadlock nor livelock, in any order of names.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn overlapping_sets_of_all_shards_all_finish() {
     let cluster = RedisCluster::start(3, false).await;
     let keepers = [keeper(&cluster).await, keeper(&cluster).await, keeper(&cluster).await];
     overlap(keepers).await;
 }
 
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
@@ -168,7 +168,7 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
 }
 
 /// While one shard is unreachable, the names on other shards are not kept.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     let cluster = RedisCluster::start(3, false).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
@@ -204,7 +204,7 @@ async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
 /// From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn barriers_live_on_the_shards_of_their_names() {
-    let cluster = RedisCluster::start(3, false).await;
+    let cluster = patient_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;

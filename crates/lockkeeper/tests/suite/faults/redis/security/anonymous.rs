@@ -17,7 +17,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     assert_eq!(finding.map(|finding| finding.severity), Some(Severity::Warning));
 }
 
-#[test(stores)]
+#[test]
 async fn missing_credentials_are_refused_on_request() {
     for url in [
         "redis://127.0.0.1",

@@ -80,7 +80,7 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     Ok(())
 }
 
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn each_permission_for_a_cluster_is_needed() {
     let cluster = RedisCluster::start(2, false).await;
     set_user(&cluster, None).await;

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Mutex, Refusal};
+use lockkeeper::{Effect, Error, Keeper, Layout, Lease, MutexGuard, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
 
-use crate::fixture::spawn;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{HOUR, spawn};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -34,14 +35,19 @@ async fn evals(server: &RedisServer) -> u64 {
     rejected("eval") + rejected("script|load")
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn with_loaded_scripts_everything_works_without_sending_one() {
     let server = server();
     assert_eq!(load_scripts(&server.url()).await[0].1, Ok(()));
     let loaded = evals(&server).await;
-    let keeper = Keeper::connect(&url(&server)).await.unwrap();
+    let clock = SteeredClock::running();
+    let keeper = Keeper::builder()
+        .clock(clock.clone())
+        .connect(&url(&server))
+        .await
+        .unwrap();
     let other = Keeper::connect(&url(&server)).await.unwrap();
-    let lease = Lease::renewed(Duration::from_secs(3));
+    let lease = Lease::renewed(HOUR);
     let mutexes = [
         keeper.mutex("a"),
         keeper.mutex("b").layout(Layout::Plain),
@@ -49,21 +55,21 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         keeper.fair_mutex("d"),
         keeper.spin_mutex("e"),
     ];
-    join_all(mutexes.map(async |mutex: Mutex| {
-        let guard = mutex.clone().lease(lease).lock().await.unwrap();
-        let mut last = guard.remaining();
-        lockkeeper_testkit::wait_until("a renewal", PATIENCE, async || {
-            let before = std::mem::replace(&mut last, guard.remaining());
-            (last > before).then_some(()).ok_or(())
-        })
-        .await;
+    let guards = join_all(
+        mutexes
+            .iter()
+            .map(async |mutex| mutex.clone().lease(lease).lock().await.unwrap()),
+    )
+    .await;
+    let shortest = || guards.iter().map(MutexGuard::remaining).min().unwrap();
+    clock.until_renewed(shortest).await;
+    for (mutex, guard) in mutexes.iter().zip(guards) {
         assert!(mutex.try_lock().await.unwrap_err().is_contention());
         guard.unlock().await.unwrap();
         let stuck = mutex.lock().await.unwrap();
         assert!(keeper.force_unlock(stuck.name()).await.unwrap());
         assert!(stuck.unlock().await.unwrap_err().is_lost());
-    }))
-    .await;
+    }
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiting = spawn(async move { other.mutex("a").wait(PATIENCE).lock().await });
     lockkeeper_testkit::wait_until("a subscriber", PATIENCE, async || {
@@ -83,7 +89,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     assert_eq!(evals(&server).await, loaded, "nothing but hashes was sent");
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn a_missing_script_error_names_the_remedy() {
     let server = server();
     let keeper = Keeper::connect(&url(&server)).await.unwrap();
@@ -105,7 +111,7 @@ async fn a_missing_script_error_names_the_remedy() {
     );
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn loading_without_permission_is_reported() {
     let server = server();
     let error = load_scripts(&url(&server)).await.remove(0).1.unwrap_err();
@@ -122,7 +128,7 @@ async fn loading_without_permission_is_reported() {
 }
 
 /// Any replica may become the master, so scripts are loaded into every server of the deployment.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn scripts_are_loaded_into_replicas_too() {
     let group = ReplicatedGroup::builder().start().await;
     let cluster = RedisCluster::start(2, true).await;

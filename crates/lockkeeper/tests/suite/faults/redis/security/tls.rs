@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use lockkeeper::{Effect, Error, Keeper, Lease};
 
+use crate::fixture::HOUR;
+use crate::fixture::clock::SteeredClock;
+
 const SECRET: &str = "hunter2-canary";
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -46,13 +49,18 @@ async fn fault_of(url: &str) -> (&'static str, String) {
     }
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn a_lock_is_held_and_waited_for_over_tls() {
     needs!(Need::Tls);
     let (server, tls) = start();
-    let first = Keeper::connect(&good_url(&server, &tls)).await.unwrap();
+    let clock = SteeredClock::running();
+    let first = Keeper::builder()
+        .clock(clock.clone())
+        .connect(&good_url(&server, &tls))
+        .await
+        .unwrap();
     let second = Keeper::connect(&good_url(&server, &tls)).await.unwrap();
-    let lease = Lease::renewed(Duration::from_millis(1_800));
+    let lease = Lease::renewed(HOUR);
     let guard = first.mutex("a").lease(lease).lock().await.unwrap();
 
     let waiting = tokio::spawn(async move { second.mutex("a").wait(PATIENCE).lock().await });
@@ -77,17 +85,12 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     assert!(ours.iter().any(|client| client.subscriptions() == 2));
 
     // The renewal connection works over TLS too.
-    let mut last = guard.remaining();
-    wait_until("a renewal", PATIENCE, async || {
-        let before = std::mem::replace(&mut last, guard.remaining());
-        (last > before).then_some(()).ok_or(())
-    })
-    .await;
+    clock.until_renewed(|| guard.remaining()).await;
     guard.unlock().await.unwrap();
     waiting.await.unwrap().unwrap().unlock().await.unwrap();
 }
 
-#[test(stores)]
+#[test(wire)]
 async fn an_untrusted_certificate_is_refused_with_advice() {
     needs!(Need::Tls);
     let (server, tls) = showing(|_| Identity::self_signed(&["localhost"]));

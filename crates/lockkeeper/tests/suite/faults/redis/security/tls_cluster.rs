@@ -8,7 +8,8 @@ use redis::cmd;
 
 use super::are_encrypted;
 use crate::faults::redis::cluster::{exists, name_on};
-use crate::fixture::spawn;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{HOUR, spawn};
 
 /// The time limit for a hung test. It allows for a failover of several seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -47,14 +48,13 @@ async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
 async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
     needs!(Need::Tls);
     let (cluster, tls) = start("127.0.0.1", false, |node| node).await;
-    let (first, second) = (
-        Keeper::connect(&url_of(&cluster, &tls, "127.0.0.1")).await.unwrap(),
-        Keeper::connect(&url_of(&cluster, &tls, "127.0.0.1")).await.unwrap(),
-    );
+    let (url, clock) = (url_of(&cluster, &tls, "127.0.0.1"), SteeredClock::running());
+    let first = Keeper::builder().clock(clock.clone()).connect(&url).await.unwrap();
+    let second = Keeper::connect(&url).await.unwrap();
     let mut held = Vec::new();
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
-        let lease = Lease::renewed(Duration::from_secs(2));
+        let lease = Lease::renewed(HOUR);
         let guard = first.mutex(&name).lease(lease).lock().await.unwrap();
         let waiting = spawn({
             let mutex = second.mutex(&name).wait(PATIENCE);
@@ -72,14 +72,8 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         .await;
         held.push((guard, waiting));
     }
-    for (guard, _) in &held {
-        let mut last = guard.remaining();
-        wait_until("a renewal", PATIENCE, async || {
-            let before = std::mem::replace(&mut last, guard.remaining());
-            (last > before).then_some(()).ok_or(())
-        })
-        .await;
-    }
+    let shortest = || held.iter().map(|(guard, _)| guard.remaining()).min().unwrap();
+    clock.until_renewed(shortest).await;
     are_encrypted(cluster.nodes()).await;
     for (guard, waiting) in held {
         guard.unlock().await.unwrap();
@@ -87,7 +81,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
     }
 }
 
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     needs!(Need::Tls);
     let (cluster, tls) = start("127.0.0.1", true, |node| node).await;

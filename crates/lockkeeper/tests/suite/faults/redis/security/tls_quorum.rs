@@ -7,7 +7,8 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Unlocked};
 use redis::cmd;
 
 use super::are_encrypted;
-use crate::fixture::spawn;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{HOUR, spawn};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -30,11 +31,10 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     needs!(Need::Tls);
     let (masters, tls) = masters();
     let url = url(&masters, &tls.parameters());
-    let (first, second) = (
-        Keeper::connect(&url).await.unwrap(),
-        Keeper::connect(&url).await.unwrap(),
-    );
-    let lease = Lease::renewed(Duration::from_secs(3));
+    let clock = SteeredClock::running();
+    let first = Keeper::builder().clock(clock.clone()).connect(&url).await.unwrap();
+    let second = Keeper::connect(&url).await.unwrap();
+    let lease = Lease::renewed(HOUR);
     let guard = first.mutex("name").lease(lease).lock().await.unwrap();
     assert!(matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. })));
     let waiting = spawn({
@@ -48,12 +48,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
         })
         .await;
     }
-    let mut last = guard.remaining();
-    wait_until("a renewal", PATIENCE, async || {
-        let before = std::mem::replace(&mut last, guard.remaining());
-        (last > before).then_some(()).ok_or(guard.state())
-    })
-    .await;
+    clock.until_renewed(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     are_encrypted(masters.iter()).await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

@@ -8,7 +8,7 @@ use lockkeeper::{HoldState, Keeper, Lease, Unlocked};
 use super::are_encrypted;
 use crate::fixture::PATIENCE;
 
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn the_master_is_found_and_followed_over_tls() {
     needs!(Need::Tls);
     let tls = Certificates::new(&["127.0.0.1"]);

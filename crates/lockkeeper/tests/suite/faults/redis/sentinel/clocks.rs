@@ -2,40 +2,36 @@
 //!
 //! A client cannot prevent the damage. It reports lost holds, and tokens still rise.
 
-use std::time::Instant;
-
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
 use lockkeeper_testkit::{Need, RedisServer, ReplicatedGroup, needs, wait_until};
 use redis::cmd;
 
-use crate::fixture::ms;
+use crate::fixture::HOUR;
+use crate::fixture::clock::SteeredClock;
 use crate::fixture::sentinel::{SOON, is_copied, keeper, soon};
 
-const MINUTE: i64 = 60_000;
+const HOUR_MS: i64 = 3_600_000;
+
+/// Locks "a" for an hour, on a keeper whose renewal the test makes due.
+async fn hold(url: &str) -> (MutexGuard, SteeredClock) {
+    let clock = SteeredClock::running();
+    let keeper = Keeper::builder().clock(clock.clone()).connect(url).await.unwrap();
+    let guard = keeper.mutex("a").lease(Lease::renewed(HOUR)).lock().await.unwrap();
+    (guard, clock)
+}
 
 /// All leases expire at once and another client gets the lock. The holder notices at its next renewal.
 #[test(stores, multi_thread)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     needs!(Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
-    let (first, second) = (
-        Keeper::connect(&server.url()).await.unwrap(),
-        Keeper::connect(&server.url()).await.unwrap(),
-    );
-    let lease = Lease::renewed(ms(6_000));
-    let guard = first.mutex("a").lease(lease).lock().await.unwrap();
-    server.set_clock(MINUTE);
-    let put = Instant::now();
-    let next = soon("the next holder", second.mutex("a").lease(lease).wait(SOON).lock())
-        .await
-        .unwrap();
+    let second = Keeper::connect(&server.url()).await.unwrap();
+    let (guard, clock) = hold(&server.url()).await;
+    server.set_clock(2 * HOUR_MS);
+    let next = soon("the next holder", second.mutex("a").lock()).await.unwrap();
     assert!(next.token() > guard.token());
+    clock.put_forward(HOUR / 3);
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
-    assert!(
-        put.elapsed() < ms(4_000),
-        "a third of the lease, and a little: {:?}",
-        put.elapsed()
-    );
     next.unlock().await.unwrap();
 }
 
@@ -44,17 +40,12 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
 async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     needs!(Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
-    let (first, second) = (
-        Keeper::connect(&server.url()).await.unwrap(),
-        Keeper::connect(&server.url()).await.unwrap(),
-    );
-    let guard = first.mutex("a").lease(Lease::renewed(ms(3_000))).lock().await.unwrap();
-    server.set_clock(-60 * MINUTE);
-    wait_until("a capped TTL", SOON, async || {
-        let left: i64 = server.query(cmd("PTTL").arg("a")).await;
-        if left <= 3_100 { Ok(()) } else { Err(left) }
-    })
-    .await;
+    let second = Keeper::connect(&server.url()).await.unwrap();
+    let (guard, clock) = hold(&server.url()).await;
+    server.set_clock(-2 * HOUR_MS);
+    clock.until_renewed(|| guard.remaining()).await;
+    let left: i64 = server.query(cmd("PTTL").arg("a")).await;
+    assert!((1..=HOUR_MS + 100).contains(&left), "{left}");
     assert_eq!(guard.state(), HoldState::Held);
     assert!(matches!(second.mutex("a").try_lock().await, Err(Error::Busy { .. })));
     let token = guard.token();
@@ -86,7 +77,7 @@ async fn follows_its_clock(group: &ReplicatedGroup) {
 }
 
 /// The replica that takes over is ahead by more than a lease, or behind.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_new_master_with_another_clock_is_no_silent_loss() {
     needs!(Need::CCompiler);
     for ahead in [45_000, -45_000] {
@@ -118,12 +109,13 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
 #[test(stores, multi_thread)]
 async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() {
     let group = ReplicatedGroup::builder().down_after(SOON).start().await;
-    let (holder, other) = (keeper(&group).await, keeper(&group).await);
-    let guard = holder.mutex("a").lease(Lease::renewed(ms(6_000))).lock().await.unwrap();
+    let other = Keeper::connect(&group.url()).await.unwrap();
+    let (guard, clock) = hold(&group.url()).await;
     for replica in [1, 2] {
         is_copied(&group, replica, "a").await;
     }
     group.nodes()[0].restart_empty();
+    clock.put_forward(HOUR / 3);
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     let next = soon("the next holder", other.mutex("a").lock()).await.unwrap();
     assert!(next.token() > guard.token());

@@ -83,7 +83,7 @@ async fn too_few_confirmations_undo_the_grant() {
 }
 
 /// A multi mutex is one grant. Replicas confirm all its names before the call returns, or none is kept.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn several_names_are_confirmed_or_undone_together() {
     const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
     let group = cuttable().await;
@@ -177,7 +177,7 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
         .await;
     let other = Keeper::connect(&group.nodes()[1].url()).await.unwrap();
     let second = soon("the lock", other.mutex("name").lock()).await.unwrap();
-    assert!(!matches!(guard.state(), HoldState::Lost(_)), "two holders");
+    assert_eq!(guard.state(), HoldState::Held, "two holders");
     assert!(second.token() > guard.token(), "whom a resource can tell apart");
     // The replica that confirmed does have the lock.
     group.nodes()[2]
@@ -189,7 +189,7 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
 
 /// An unconfirmed renewal is retried and counts only once it is confirmed. Otherwise the hold is lost at its deadline,
 /// even though the master renewed it.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_renewal_without_confirmation_does_not_count() {
     let group = cuttable().await;
     let keeper = confirmed_by(&group, 2).await;
@@ -227,7 +227,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
 }
 
 /// `WAIT` delays neither the keeper's other calls nor its renewals.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn waiting_for_replicas_blocks_no_other_traffic() {
     let group = cuttable().await;
     let keeper = Keeper::connect(&(group.nodes()[0].url() + "?replicas=2"))
@@ -259,7 +259,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
 
 /// A grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
 /// the failover. With confirmation, it never got the lock.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
     let careless = keeper_with(&group, "").await;
@@ -309,8 +309,13 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
 /// Inspection never reads from a replica.
 #[test(stores, multi_thread)]
 async fn inspection_reads_from_the_master() {
-    let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;
-    let keeper = keeper_with(&group, "").await;
+    let group = ReplicatedGroup::builder()
+        .replicas(1)
+        .proxied_links()
+        .down_after(SOON)
+        .start()
+        .await;
+    let keeper = Keeper::connect(&group.url()).await.unwrap();
     group.cut_link(1);
     let guard = keeper.mutex("name").lock().await.unwrap();
     assert_eq!(keeper.inspect("name").await.unwrap().holders.len(), 1);

@@ -15,6 +15,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
         .replicas(1)
         .password("inside")
         .sentinel_password("outside")
+        .down_after(SOON)
         .start()
         .await;
     let hosts: Vec<String> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
@@ -55,7 +56,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
 
 #[test(stores, multi_thread)]
 async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
-    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
     let unknown = group.url().replace(MASTER_NAME, "nobody");
     let error = soon("an answer", Keeper::connect(&unknown)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
@@ -77,7 +78,7 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
 }
 
 /// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_minority_leads_nobody_to_a_master() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let before = keeper(&group).await;
@@ -104,11 +105,11 @@ async fn a_minority_leads_nobody_to_a_master() {
     })
     .await;
     assert!(matches!(found.mutex("known").try_lock().await, Err(Error::Busy { .. })));
-    assert!(!matches!(guard.state(), HoldState::Lost(_)));
+    assert_eq!(guard.state(), HoldState::Held);
 }
 
 /// A single sentinel that names another master is ignored, in its messages and in its replies.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let holder = keeper(&group).await;

@@ -12,7 +12,7 @@ use crate::fixture::sentinel::{SOON, has, is_copied, keeper, soon};
 
 /// The master dies. A replicated hold is doubtful until the new master confirms it. Other holds are reported lost.
 /// From redisson/redisson#775.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     let group = ReplicatedGroup::builder().start().await;
     let holder = keeper(&group).await;
@@ -74,7 +74,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
 }
 
 /// Waiters notice the failover and retry on the new master.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn waiters_retry_on_the_new_master() {
     let group = ReplicatedGroup::builder().start().await;
     let (holder, waiting) = (keeper(&group).await, keeper(&group).await);
@@ -113,7 +113,7 @@ async fn waiters_retry_on_the_new_master() {
 
 /// A frozen master is replaced, resumes, and acts as a master for a while. Neither existing nor new keepers may
 /// get a lock from it.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn an_old_master_that_comes_back_grants_nothing() {
     let group = ReplicatedGroup::builder().start().await;
     let (first, second) = (keeper(&group).await, keeper(&group).await);
@@ -172,7 +172,7 @@ async fn granted(group: &ReplicatedGroup, node: usize) -> u64 {
 
 /// The master is demoted by hand, so open connections get READONLY while sentinels still name it. The keeper
 /// avoids it until it is a master again.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let holder = keeper(&group).await;
@@ -258,7 +258,7 @@ async fn make_replica(group: &ReplicatedGroup, node: usize, of: SocketAddr) {
 }
 
 /// A master that lost its replicas may have been replaced. These settings make it stop granting.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_master_without_its_replicas_stops_granting() {
     let group = ReplicatedGroup::builder()
         .sentinels(0)

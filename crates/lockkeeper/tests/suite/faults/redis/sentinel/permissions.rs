@@ -33,7 +33,7 @@ async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
 }
 
 /// The listed permissions are sufficient, and each is necessary.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn each_permission_for_a_replicated_group_is_needed() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(1).start().await;
     let (master, sentinel) = (&group.nodes()[0], &group.sentinels()[0]);

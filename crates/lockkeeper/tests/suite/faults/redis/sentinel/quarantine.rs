@@ -41,7 +41,7 @@ fn time_left(error: &Error) -> Duration {
     }
 }
 
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn an_unknown_server_is_held_off_once_and_for_all_clients() {
     let server = RedisServer::start();
     let keeper = on(&server).await;
@@ -74,7 +74,7 @@ async fn an_unknown_server_is_held_off_once_and_for_all_clients() {
 }
 
 /// A longer lease than the quarantine would break its promise.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_lease_that_is_too_long_is_refused() {
     let server = RedisServer::start();
     let keeper = trusted(&server).await;
@@ -96,7 +96,7 @@ async fn a_lease_that_is_too_long_is_refused() {
 }
 
 /// After a flush or an empty restart, no lock is granted before the old holder's deadline.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
     let server = RedisServer::start();
     let keeper = trusted(&server).await;
@@ -132,7 +132,7 @@ async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
 
 /// The master dies before replicating a grant, and the holder misses the failover. The new master grants
 /// nothing until that hold has expired.
-#[test(stores, multi_thread)]
+#[test(long, multi_thread)]
 async fn after_a_failover_nothing_is_granted_until_old_holds_expire() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
     let keeper = keeper_with(&group, &guarded()).await;

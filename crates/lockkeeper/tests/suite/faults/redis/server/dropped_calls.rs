@@ -3,10 +3,11 @@
 use std::pin::Pin;
 use std::task::Poll;
 
-use lockkeeper::{Layout, Mutex};
+use lockkeeper::Layout;
 use lockkeeper_testkit::wait_until;
+use tokio::time::timeout;
 
-use crate::fixture::{Bed, LAYOUTS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, Bed, SOON, soon};
 
 /// Polls `future` at most `polls` times, and drops it if it is still pending.
 async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Output> {
@@ -27,13 +28,13 @@ async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Outpu
 }
 
 /// Dropped calls must not shift replies to other callers. Each reply is checked for data unique to its request.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn dropped_calls_never_mix_replies_up(layout: Layout) {
+#[test(wire, multi_thread)]
+async fn dropped_calls_never_mix_replies_up() {
     const TASKS: u64 = 8;
     const ROUNDS: u32 = 60;
     let seed = seed_of_this_run();
     eprintln!("seed {seed}");
-    let bed = Bed::new(layout);
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..TASKS {
@@ -43,7 +44,7 @@ async fn dropped_calls_never_mix_replies_up(layout: Layout) {
             let mut compared = 0;
             for round in 0..ROUNDS {
                 let name = format!("mixed{task}-{round}");
-                let mutex: Mutex = keeper.mutex(&name).layout(layout);
+                let mutex = keeper.mutex(&name);
                 drop(polled(Box::pin(mutex.try_lock()), random.u32(..6)).await);
                 drop(polled(Box::pin(keeper.inspect(&name)), random.u32(..6)).await);
                 // A dropped attempt may hold it for as long as its clean-up takes.
@@ -63,7 +64,7 @@ async fn dropped_calls_never_mix_replies_up(layout: Layout) {
         });
     }
     let mut compared = 0;
-    while let Some(done) = soon("all rounds", tasks.join_next()).await {
+    while let Some(done) = timeout(ALL_ROUNDS, tasks.join_next()).await.expect("all rounds") {
         compared += done.unwrap();
     }
     assert_eq!(compared, TASKS * u64::from(ROUNDS));
@@ -78,7 +79,6 @@ async fn dropped_calls_never_mix_replies_up(layout: Layout) {
     bed.every_key_ends().await;
 }
 
-/// A small seeded random number generator.
 fn seed_of_this_run() -> u64 {
     std::env::var("LOCKKEEPER_SEED")
         .ok()

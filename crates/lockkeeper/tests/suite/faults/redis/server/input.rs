@@ -9,91 +9,30 @@ use redis::cmd;
 
 use crate::fixture::bed::{CLOCK_KEY, reserve_tokens};
 use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
-use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
-
-/// From redis/redis-py#4279.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.cold().await, bed.cold().await);
-    let mutex = bed.mutex(&keeper, "lease");
-    let refused = [
-        Duration::ZERO,
-        Duration::from_nanos(1),
-        Duration::from_micros(400),
-        Duration::from_micros(999),
-        ms(1),
-        Duration::from_micros(9_999),
-        ms(30),
-        Duration::from_secs(24 * 60 * 60) + Duration::from_nanos(1),
-        Duration::from_secs(i64::MAX as u64),
-        Duration::MAX,
-    ];
-    let sent = keeper.round_trips();
-    for duration in refused {
-        for lease in [Lease::fixed(duration), Lease::renewed(duration)] {
-            let locked = mutex.clone().lease(lease).lock().await;
-            assert!(
-                matches!(locked, Err(Error::Invalid { what: "lease", .. })),
-                "{duration:?}: {locked:?}"
-            );
-            let tried = mutex.clone().lease(lease).try_lock().await;
-            assert!(
-                matches!(tried, Err(Error::Invalid { what: "lease", .. })),
-                "{duration:?}: {tried:?}"
-            );
-        }
-    }
-    let margin = mutex.clone().margin(Duration::MAX).lock().await;
-    assert_invalid(margin, "lease: drift and margin");
-    assert_eq!(keeper.round_trips(), sent, "nothing was sent");
-
-    // An invalid extension must fail without ending the hold.
-    let guard = mutex.lease(Lease::fixed(Duration::from_secs(20))).lock().await.unwrap();
-    let sent = keeper.round_trips();
-    for duration in refused {
-        let extended = guard.extend(duration).await;
-        assert!(
-            matches!(extended, Err(Error::Invalid { what: "lease", .. })),
-            "{duration:?}: {extended:?}"
-        );
-    }
-    assert_eq!(keeper.round_trips(), sent, "nothing was sent");
-    let left = bed.ttl("lease").await;
-    assert!((15_000..=20_000).contains(&left), "{left}");
-    assert!(matches!(
-        bed.mutex(&other, "lease").try_lock().await,
-        Err(Error::Busy { .. })
-    ));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-}
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, ms, soon, spawn};
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn accepted_leases_reach_the_server_whole(layout: Layout) {
     let bed = Bed::new(layout);
-    let keeper = bed.far_keeper(ms(2000)).await;
-    let day = Duration::from_secs(24 * 60 * 60);
-    let accepted = [
-        (Duration::from_micros(100_001), 101_u64),
-        (ms(250), 250),
-        (Duration::from_nanos(999_999_999), 1000),
-        (day, 86_400_000),
-    ];
-    for (duration, expected) in accepted {
+    let keeper = bed.behind_proxy().await;
+    for (longer, expected) in [
+        (Duration::from_micros(1), 3_600_001),
+        (ms(250), 3_600_250),
+        (Duration::from_nanos(999_999_999), 3_601_000),
+        (HOUR * 23, 86_400_000),
+    ] {
         bed.proxy().clear_log();
-        // A call during an unanswered release of its name would ask for the hand-off budget on top.
-        let name = format!("{duration:?}");
-        let mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(duration));
+        let name = format!("{longer:?}");
+        let mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(HOUR + longer));
         let guard = mutex.lock().await.unwrap();
-        assert!(guard.remaining() < duration);
+        assert!(guard.remaining() < HOUR + longer);
         let log = bed.proxy().log();
         let acquire = log.iter().find(|request| is_acquire(request)).unwrap();
         let (_, numbers) = owners_and_numbers(acquire);
-        assert_eq!(numbers[0], expected.to_string(), "{duration:?}");
+        assert_eq!(numbers[0], expected.to_string());
         let left = bed.ttl(&name).await;
-        assert!(left <= i64::try_from(expected).unwrap(), "{left} for {duration:?}");
-        // An unlock would wait for its reply only as long as the lease, which is short here.
-        drop(guard);
+        assert!((expected - 60_000..=expected).contains(&left), "{left} of {expected}");
+        guard.unlock().await.unwrap();
         bed.nothing_left().await;
     }
 }
@@ -101,11 +40,11 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
 #[test(multi_thread, wire = LAYOUTS)]
 async fn numbers_travel_as_decimal_text(layout: Layout) {
     let bed = Bed::new(layout);
-    let keeper = bed.far_keeper(ms(2000)).await;
-    let lease = Lease::renewed(ms(600));
-    let guard = bed.mutex(&keeper, "digits").lease(lease).lock().await.unwrap();
-    guard.extend(Duration::from_micros(1_234_567)).await.unwrap();
-    wait_until("a renewal", SOON, async || bed.renewals_of(guard.owner()).len() >= 2).await;
+    let keeper = Keeper::connect(&bed.url()).await.unwrap();
+    let guard = bed.mutex(&keeper, "digits").lock().await.unwrap();
+    for micros in [1_234_567, 123_456_789] {
+        guard.extend(Duration::from_micros(micros)).await.unwrap();
+    }
     let is_decimal = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let mut checked = 0;
     for request in bed.proxy().log() {
@@ -144,7 +83,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
             assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         }
         let before: Vec<u8> = bed.ask(cmd("DUMP").arg(key)).await;
-        for refused in [mutex.try_lock().await, mutex.clone().wait(ms(500)).lock().await] {
+        for refused in [mutex.try_lock().await, mutex.clone().wait(SOON).lock().await] {
             assert!(
                 matches!(
                     refused,
@@ -282,7 +221,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
 }
 
 /// A grant overwrites such keys, so none may be a lock.
-#[test(wire)]
+#[test]
 async fn names_like_helper_keys_are_refused() {
     let keeper = Keeper::embedded();
     for name in ["lockkeeper_token:{a}", "lockkeeper_yield:{a}", CLOCK_KEY] {

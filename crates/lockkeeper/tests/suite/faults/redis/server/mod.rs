@@ -1,17 +1,14 @@
 //! A server that fails, refuses or loses data, and a network that loses requests and replies.
+//!
+//! These tests need the real driver or a real server. Those of the client's logic and timing are in `simulation`.
 
-mod closing;
 mod corrupt_data;
-mod data;
 mod dropped_calls;
 mod input;
 mod outages;
-mod pauses;
 mod refusals;
 mod scripts;
-mod short_waits;
 mod signal_connection;
 mod signals;
 mod silent_connections;
 mod unknown_outcomes;
-mod unlimited_waits;

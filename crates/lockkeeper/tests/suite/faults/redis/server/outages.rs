@@ -4,13 +4,13 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, LossReason, Polling};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Polling, Unlocked};
 use lockkeeper_testkit::{Matcher, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
 
-use crate::fixture::bed::{locking, traffic};
-use crate::fixture::{Bed, LAYOUTS, SOON, assert_unreachable, ends_on_time, soon, spawn};
+use crate::fixture::bed::locking;
+use crate::fixture::{Bed, SOON, assert_unreachable, ends_on_time, ms, soon, spawn};
 
 /// A fault of the server or the network.
 #[derive(Clone, Copy, Debug)]
@@ -56,10 +56,11 @@ impl Fault {
 
 /// Covers a new call, a call that is already waiting, a try and a polling call. None reports contention or
 /// returns late, and the keeper recovers. From redisson/redisson#2790 and etcd-io/etcd#10111.
-async fn waits_end_on_time(layout: Layout, fault: Fault) {
+#[test(multi_thread, timed = [Fault::Killed, Fault::Frozen], long = [Fault::BlackHole, Fault::Refusing, Fault::Paused])]
+async fn waits_end_on_time(fault: Fault) {
     let budget = Duration::from_millis(900);
     let limit = Duration::from_millis(300);
-    let bed = Bed::new(layout);
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy_within(limit).await;
     let holder = bed.direct().await;
     let held = bed.mutex(&holder, "held").lease(Lease::fixed(Duration::from_secs(60)));
@@ -102,38 +103,8 @@ async fn waits_end_on_time(layout: Layout, fault: Fault) {
     }
 }
 
-/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn waits_end_on_time_with_a_dead_server(layout: Layout) {
-    waits_end_on_time(layout, Fault::Killed).await;
-}
-
-/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn waits_end_on_time_with_a_frozen_server(layout: Layout) {
-    waits_end_on_time(layout, Fault::Frozen).await;
-}
-
-/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn waits_end_on_time_in_a_black_hole(layout: Layout) {
-    waits_end_on_time(layout, Fault::BlackHole).await;
-}
-
-/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn waits_end_on_time_when_refused(layout: Layout) {
-    waits_end_on_time(layout, Fault::Refusing).await;
-}
-
-/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn waits_end_on_time_while_writes_are_paused(layout: Layout) {
-    waits_end_on_time(layout, Fault::Paused).await;
-}
-
 /// A blocking caller has no runtime to provide timers. From redisson/redisson#2790.
-#[test(wire)]
+#[test(timed)]
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::blocking_connect(&server.url()).unwrap();
@@ -161,9 +132,9 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 }
 
 /// All connections are half-open. The keeper replaces them by itself.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_black_hole_without_a_reset_is_found_out() {
+    let bed = Bed::new(Layout::Redisson);
     let limit = Duration::from_millis(250);
     let keeper = bed.behind_proxy_within(limit).await;
     let lease = Lease::renewed(Duration::from_secs(3));
@@ -187,142 +158,16 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
             .any(|request| request.connection > connections && request.contains("kept"))
     })
     .await;
-    soon("a hold beyond doubt", async {
-        wait_until("a confirmed renewal", SOON, async || {
-            guard.state() == HoldState::Held && guard.remaining() > Duration::from_secs(2)
-        })
-        .await;
+    wait_until("a confirmed renewal", SOON, async || {
+        guard.state() == HoldState::Held && guard.remaining() > Duration::from_secs(2)
     })
     .await;
     found.unlock().await.unwrap();
     guard.unlock().await.unwrap();
 }
 
-/// Pauses and slow answers are both charged to the budget. From redisson/redisson#5002.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
-    let _guard = bed.mutex(&holder, "polled").lock().await.unwrap();
-    let slow = bed
-        .proxy()
-        .on(Matcher::scripts())
-        .delay_replies(Duration::from_millis(50));
-    let budget = Duration::from_millis(700);
-    let polling = Polling::every(Duration::from_millis(10)).growing(2.0, Duration::from_secs(1));
-    let started = Instant::now();
-    let mutex = bed.mutex(&waiter, "polled").polling(polling).wait(budget);
-    let error = ends_on_time(budget, mutex.lock()).await;
-    assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
-    assert!(started.elapsed() >= budget);
-    assert!(slow.times_fired() >= 3 && traffic(bed.proxy(), "polled").acquires < 10);
-}
-
-/// A cancelled wait returns no guard and does not disturb the holder. From etcd-io/etcd#10111.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
-    let guard = bed.mutex(&holder, "left").lock().await.unwrap();
-    let waiting = locking(&bed.mutex(&waiter, "left"));
-    bed.somebody_listens("left").await;
-    waiting.abort();
-    assert!(waiting.await.unwrap_err().is_cancelled());
-    bed.nobody_listens().await;
-    assert_eq!(
-        bed.mutex(&waiter, "left")
-            .try_lock()
-            .await
-            .map(drop)
-            .unwrap_err()
-            .effect(),
-        Effect::None
-    );
-    let before = traffic(bed.proxy(), "left").acquires;
-    guard.unlock().await.unwrap();
-    drop(
-        soon("the freed lock", bed.mutex(&holder, "left").try_lock())
-            .await
-            .expect("nobody else took it"),
-    );
-    assert_eq!(traffic(bed.proxy(), "left").acquires, before);
-}
-
-/// `close` has its own time limit and reports what it could not release. From etcd-io/etcd#10111.
-#[test(wire, multi_thread)]
-async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
-    let guard = bed.mutex(&keeper, "stuck").lock().await.unwrap();
-    let _hole = bed.proxy().on(Matcher::any()).black_hole();
-    let started = Instant::now();
-    let report = soon("the end of closing", keeper.close_within(Duration::from_millis(400))).await;
-    assert!(
-        started.elapsed() < Duration::from_millis(900),
-        "{:?}",
-        started.elapsed()
-    );
-    assert_eq!((report.freed.len(), report.unconfirmed), (0, vec!["stuck".to_owned()]));
-    assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
-}
-
-/// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
-    let bed = Bed::new(layout);
-    let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_within(limit).await;
-    let other = bed.direct().await;
-    let held = bed.mutex(&other, "typed").lock().await.unwrap();
-    let wait = Duration::from_millis(400);
-    let mutex = bed.mutex(&keeper, "typed").wait(wait);
-    assert!(matches!(
-        mutex.try_lock().await,
-        Err(Error::Busy { time_left: Some(_), .. })
-    ));
-    assert!(matches!(mutex.lock().await, Err(Error::TimedOut { .. })));
-
-    let lease = Lease::fixed(Duration::from_millis(1500));
-    let ours = bed.mutex(&keeper, "ours").lease(lease).lock().await.unwrap();
-    let doomed = bed.mutex(&keeper, "doomed").lock().await.unwrap();
-    let forced = bed.mutex(&keeper, "forced").lock().await.unwrap();
-    assert_eq!(other.force_unlock("forced").await, Ok(true));
-    assert_eq!(forced.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
-
-    let hole = bed.proxy().on(Matcher::any()).black_hole();
-    assert_unreachable(&mutex.lock().await.unwrap_err());
-    assert_unreachable(&mutex.try_lock().await.unwrap_err());
-    assert_unreachable(&keeper.inspect("typed").await.unwrap_err());
-    assert_unreachable(&keeper.force_unlock("typed").await.unwrap_err());
-    let extended = soon("the end of an extension", ours.extend(Duration::from_millis(1600))).await;
-    assert!(
-        matches!(
-            extended,
-            Err(Error::Unreachable { .. } | Error::Lost(LossReason::DeadlinePassed))
-        ),
-        "{extended:?}"
-    );
-    let lease_over = soon("the deadline", ours.lost()).await;
-    assert_eq!(lease_over, LossReason::DeadlinePassed);
-    assert_eq!(ours.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
-    // The release would retry for the 30 s lease. Dropping the call moves it to the background.
-    let release = tokio::time::timeout(Duration::from_millis(300), doomed.unlock()).await;
-    assert!(release.is_err(), "{release:?}");
-    hole.remove();
-    // The black hole also swallowed disconnects, so the server still has the old connections and their subscriptions.
-    bed.proxy().reset_all();
-    bed.nothing_is_left_of("doomed").await;
-    held.unlock().await.unwrap();
-    soon("the lock on the same keeper", mutex.wait(SOON).lock())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
-}
-
 /// Many clients back off while the server is down, and all of them reconnect.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_restart_is_no_storm_of_connections() {
     const KEEPERS: u64 = 20;
     let bed = Bed::new(Layout::Redisson);
@@ -377,5 +222,77 @@ async fn a_restart_is_no_storm_of_connections() {
             .unlock()
             .await
             .unwrap();
+    }
+}
+
+/// No renewal succeeds, so the hold is lost at its deadline. The renewals that the server runs late do not revive it.
+#[test(multi_thread, timed = [Fault::Frozen], long = [Fault::Paused])]
+async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(fault: Fault) {
+    let bed = Bed::new(Layout::Redisson);
+    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
+    let guard = keeper
+        .mutex("paused")
+        .lease(Lease::renewed(ms(1_000)))
+        .lock()
+        .await
+        .unwrap();
+    let (rule, started) = (fault.begin(&bed).await, Instant::now());
+    wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
+    assert_eq!(guard.state(), HoldState::Doubtful, "time is still left");
+    let reason = soon("the loss", guard.lost()).await;
+    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
+    let waiting = locking(&other.mutex("paused"));
+    sleep(ms(200)).await;
+    assert!(!waiting.is_finished());
+    fault.end(&bed, rule).await;
+    let (next, _) = soon("the lock after the pause", waiting).await.unwrap().unwrap();
+    assert!(next.token() > guard.token());
+    assert_eq!(guard.unlock().await, Err(Error::Lost(reason)));
+    soon("all clean-up", keeper.close()).await;
+    assert_eq!(next.state(), HoldState::Held);
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed), "the clean-up left it alone");
+    bed.nothing_is_left_of("paused").await;
+}
+
+#[test(timed, multi_thread)]
+async fn an_outage_is_reported_with_the_address_and_the_name() {
+    let bed = Bed::new(Layout::Redisson);
+    let (keeper, wait) = (bed.behind_proxy().await, ms(600));
+    bed.server().freeze();
+    let errors = <[Error; 10]>::from(tokio::join!(
+        async { keeper.mutex("a").wait(wait).lock().await.unwrap_err() },
+        async { (keeper.mutex("b").layout(Layout::Plain).wait(wait).lock().await).unwrap_err() },
+        async { keeper.fair_mutex("c").wait(wait).lock().await.unwrap_err() },
+        async { keeper.multi_mutex(["d", "e"]).wait(wait).lock().await.unwrap_err() },
+        async { keeper.rwlock("f").wait(wait).read().await.unwrap_err() },
+        async { keeper.rwlock("g").wait(wait).write().await.unwrap_err() },
+        async { keeper.semaphore("h").wait(wait).acquire().await.unwrap_err() },
+        async { keeper.election("i").wait(wait).campaign().await.unwrap_err() },
+        async { keeper.latch("j").limit(wait).wait().await.unwrap_err() },
+        async { (Keeper::connect(&format!("{}?connect-limit=100ms", bed.url())).await).unwrap_err() },
+    ));
+    for error in &errors {
+        assert!(
+            error.to_string().contains(&bed.proxy().address().to_string()),
+            "{error}"
+        );
+    }
+    assert!(errors[0].to_string().contains("\"a\""), "{}", errors[0]);
+    // The driver has now seen a long silence, so even a wait without time for a reply reports the outage.
+    let brief = ms(10);
+    let plain = keeper.mutex("l").layout(Layout::Plain);
+    for error in [
+        keeper.mutex("k").wait(brief).lock().await.unwrap_err(),
+        plain.wait(brief).lock().await.unwrap_err(),
+        keeper.fair_mutex("m").wait(brief).lock().await.unwrap_err(),
+        keeper.multi_mutex(["n", "o"]).wait(brief).lock().await.unwrap_err(),
+        keeper.rwlock("p").wait(brief).read().await.unwrap_err(),
+        keeper.rwlock("q").wait(brief).write().await.unwrap_err(),
+        keeper.semaphore("r").wait(brief).acquire().await.unwrap_err(),
+        keeper.election("s").wait(brief).campaign().await.unwrap_err(),
+        keeper.latch("t").limit(brief).wait().await.unwrap_err(),
+    ] {
+        assert_unreachable(&error);
     }
 }

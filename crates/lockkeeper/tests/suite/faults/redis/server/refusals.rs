@@ -1,33 +1,38 @@
-//! Error replies from the server. Each is classified, returns fast, changes nothing, and leaves the keeper usable.
+//! Error replies from the server. Each is classified, changes nothing, and leaves the keeper usable.
 
+use std::collections::HashSet;
+use std::fmt::Debug;
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, MutexGuard, Refusal, Unlocked};
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, Refusal, Unlocked};
+use lockkeeper_testkit::{RedisServer, free_address, wait_until};
+use redis::aio::MultiplexedConnection;
 use redis::cmd;
 
 use crate::fixture::bed::{locking, traffic};
-use crate::fixture::scripts::{acquires, releases};
-use crate::fixture::{Bed, LAYOUTS, SOON, soon, spawn};
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::scripts::{is_acquire, owners_and_numbers};
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, ends_on_time, ms, soon, spawn};
 
 /// A password that must not appear in any message.
 const CANARY: &str = "canary-5f2b";
 
-const FAST: Duration = Duration::from_millis(700);
-
-/// Asserts that `call` is refused at once and without effect, and returns the refusal.
-async fn refused_at_once<T: std::fmt::Debug>(call: impl Future<Output = Result<T, Error>>) -> Refusal {
-    let error = fails_at_once(call).await;
+/// Asserts that `call` is refused without effect, and returns the refusal. A call that keeps retrying fails the test.
+async fn refused<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Refusal {
+    let error = soon("a refusal", call).await.unwrap_err();
     assert_eq!(error.effect(), Effect::None, "{error:?}");
     refusal_of(&error)
 }
 
-async fn fails_at_once<T: std::fmt::Debug>(call: impl Future<Output = Result<T, Error>>) -> Error {
-    let asked = Instant::now();
-    let error = soon("a refusal", call).await.unwrap_err();
-    assert!(asked.elapsed() < FAST, "{:?}: {error:?}", asked.elapsed());
-    error
+/// Asserts that no acquire was retried. A hedged request does not count, because it takes another connection.
+fn assert_no_retry(bed: &Bed) {
+    let mut seen = HashSet::new();
+    for request in bed.proxy().log().iter().filter(|request| is_acquire(request)) {
+        let is_first = seen.insert((request.connection, owners_and_numbers(request).0));
+        assert!(is_first, "{request:?}");
+    }
+    assert!(!seen.is_empty());
 }
 
 fn refusal_of(error: &Error) -> Refusal {
@@ -47,105 +52,159 @@ async fn configure(bed: &Bed, name: &str, value: &str) {
 #[test(multi_thread, wire = LAYOUTS)]
 async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let lease = Lease::renewed(Duration::from_millis(900));
+    let clock = SteeredClock::running();
+    let keeper = bed.behind_proxy_with(Keeper::builder().clock(clock.clone()), "").await;
+    let lease = Lease::renewed(HOUR);
     let guard = bed.mutex(&keeper, "full").lease(lease).lock().await.unwrap();
     configure(&bed, "maxmemory", "1").await;
-    let other = bed.mutex(&keeper, "other").wait(Duration::from_secs(5));
-    assert_eq!(refused_at_once(other.try_lock()).await, Refusal::OutOfMemory);
-    assert_eq!(refused_at_once(other.lock()).await, Refusal::OutOfMemory);
+    bed.proxy().clear_log();
+    let other = bed.mutex(&keeper, "other").wait(HOUR);
+    assert_eq!(refused(other.try_lock()).await, Refusal::OutOfMemory);
+    assert_eq!(refused(other.lock()).await, Refusal::OutOfMemory);
     assert!(!bed.is_locked("other").await);
-    let renewed = traffic(bed.proxy(), "full").renewals;
-    wait_until("five renewals", SOON, async || {
-        traffic(bed.proxy(), "full").renewals >= renewed + 5
-    })
-    .await;
-    assert!(
-        !matches!(guard.state(), HoldState::Lost(_)),
-        "kept by renewals for longer than its lease"
-    );
-    guard.extend(Duration::from_secs(40)).await.unwrap();
-    assert!(bed.ttl("full").await > 30_000);
+    assert_no_retry(&bed);
+    clock.until_renewed(|| guard.remaining()).await;
+    assert_eq!(guard.state(), HoldState::Held);
+    guard.extend(HOUR * 2).await.unwrap();
+    assert!(bed.ttl("full").await > 7_000_000);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert!(!bed.is_locked("full").await);
     configure(&bed, "maxmemory", "0").await;
     drop(other.try_lock().await.unwrap());
 }
 
-/// Checks a transient refusal: calls retry until it ends, and report it if they time out first.
-///
-/// `held` was acquired before the refusals began.
-async fn passes_by_itself(bed: &Bed, keeper: &Keeper, held: MutexGuard, refusal: Refusal, end: impl AsyncFnOnce()) {
-    let budget = Duration::from_millis(400);
-    let asked = Instant::now();
-    let short = bed.mutex(keeper, "short").wait(budget);
-    let error = soon("the end of a wait", short.lock()).await.unwrap_err();
-    assert_eq!(refusal_of(&error), refusal);
-    assert!(
-        asked.elapsed() < budget + Duration::from_millis(500),
-        "{:?}",
-        asked.elapsed()
-    );
-    let waiting = locking(&bed.mutex(keeper, "patient").wait(SOON));
-    wait_until("two refusals", SOON, async || {
-        traffic(bed.proxy(), "patient").acquires >= 2
+/// A state of the server that ends without a change to the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    /// READONLY. A demotion may be about to be undone.
+    Replica,
+    /// MASTERDOWN.
+    WithoutMaster,
+    /// BUSY. Another client runs an endless script, which the keeper must not kill.
+    Busy,
+    /// NOREPLICAS.
+    TooFewReplicas,
+    /// MISCONF. A folder blocks the path of the snapshot.
+    CannotPersist,
+}
+
+impl Condition {
+    const ALL: [Self; 5] = [
+        Self::Replica,
+        Self::WithoutMaster,
+        Self::Busy,
+        Self::TooFewReplicas,
+        Self::CannotPersist,
+    ];
+
+    const fn refusal(self) -> Refusal {
+        match self {
+            Self::Replica => Refusal::ReadOnly,
+            Self::WithoutMaster | Self::Busy => Refusal::NotReady,
+            Self::TooFewReplicas | Self::CannotPersist => Refusal::Durability,
+        }
+    }
+
+    /// Returns a connection for [`end`](Self::end), because a busy server refuses new ones.
+    async fn begin(self, bed: &Bed) -> MultiplexedConnection {
+        let mut admin = bed.server().connection().await;
+        match self {
+            Self::Replica | Self::WithoutMaster => {
+                let serves = if self == Self::Replica { "yes" } else { "no" };
+                configure(bed, "replica-serve-stale-data", serves).await;
+                let () = bed
+                    .ask(cmd("REPLICAOF").arg("127.0.0.1").arg(free_address().port()))
+                    .await;
+            }
+            Self::Busy => {
+                configure(bed, "lua-time-limit", "50").await;
+                let (mut culprit, endless) = (bed.server().connection().await, "while true do end");
+                spawn(async move { cmd("EVAL").arg(endless).arg(0).exec_async(&mut culprit).await });
+                wait_until("a busy server", SOON, async || {
+                    let reported = cmd("PING").exec_async(&mut admin).await;
+                    reported.is_err_and(|error| error.code() == Some("BUSY"))
+                })
+                .await;
+            }
+            Self::TooFewReplicas => configure(bed, "min-replicas-to-write", "1").await,
+            Self::CannotPersist => {
+                fs::create_dir(bed.server().folder().join("dump.rdb")).unwrap();
+                configure(bed, "save", "3600 1000000").await;
+                let () = bed.ask(&cmd("BGSAVE")).await;
+                wait_until("a failed snapshot", SOON, async || {
+                    bed.server().info_field("persistence", "rdb_last_bgsave_status").await == "err"
+                })
+                .await;
+            }
+        }
+        admin
+    }
+
+    async fn end(self, mut admin: MultiplexedConnection) {
+        let words: &[&str] = match self {
+            Self::Replica | Self::WithoutMaster => &["REPLICAOF", "NO", "ONE"],
+            Self::Busy => &["SCRIPT", "KILL"],
+            Self::TooFewReplicas => &["CONFIG", "SET", "min-replicas-to-write", "0"],
+            Self::CannotPersist => &["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"],
+        };
+        cmd(words[0]).arg(&words[1..]).exec_async(&mut admin).await.unwrap();
+    }
+}
+
+/// An acquire, an extension and a release are each repeated until the server accepts them.
+#[test(multi_thread, wire = Condition::ALL)]
+async fn a_passing_refusal_is_waited_for(condition: Condition) {
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
+    let lock = async |name| keeper.mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
+    let (held, unlocked) = (lock("held").await, lock("unlocked").await);
+    let admin = condition.begin(&bed).await;
+    bed.proxy().clear_log();
+    if condition.refusal() == Refusal::Durability {
+        assert_eq!(refused(keeper.mutex("tried").try_lock()).await, Refusal::Durability);
+        assert_no_retry(&bed);
+    }
+    let waiting = locking(&keeper.mutex("patient").wait(HOUR));
+    let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
+    let unlocking = spawn(unlocked.unlock());
+    wait_until("two refusals of each", SOON, async || {
+        let [patient, held, unlocked] = ["patient", "held", "unlocked"].map(|name| traffic(bed.proxy(), name));
+        patient.acquires.min(held.renewals).min(unlocked.releases) >= 2
     })
     .await;
-    let renewals = traffic(bed.proxy(), "held").renewals;
-    let extending = spawn(async move { held.extend(Duration::from_secs(40)).await.map(|()| held) });
-    wait_until("two refused extensions", SOON, async || {
-        traffic(bed.proxy(), "held").renewals >= renewals + 2
-    })
-    .await;
-    assert!(!waiting.is_finished() && !extending.is_finished());
-    end().await;
-    let held = soon("the extension afterwards", extending).await.unwrap().unwrap();
-    assert!(held.remaining() > Duration::from_secs(30));
-    held.unlock().await.unwrap();
-    let (guard, _) = soon("the lock afterwards", waiting).await.unwrap().unwrap();
+    assert!(!waiting.is_finished() && !extending.is_finished() && !unlocking.is_finished());
+    let log = bed.proxy().log();
+    assert!(log.iter().all(|request| request.command != "SCRIPT"), "{log:?}");
+    condition.end(admin).await;
+    assert_eq!(soon("the release", unlocking).await.unwrap(), Ok(Unlocked::Freed));
+    let held = soon("the extension", extending).await.unwrap().unwrap();
+    assert!(held.remaining() > HOUR);
+    assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
+    let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    for name in ["short", "patient", "held"] {
+    for name in ["patient", "held", "unlocked"] {
         bed.nothing_is_left_of(name).await;
     }
 }
 
-/// READONLY. A demotion may be about to be undone, so the call is repeated within its wait.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_replica_is_read_only_until_it_is_not(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(multi_thread, timed = Condition::ALL)]
+async fn a_wait_that_ends_first_reports_the_refusal(condition: Condition) {
+    let (bed, budget) = (Bed::new(Layout::Redisson), ms(400));
     let keeper = bed.behind_proxy().await;
-    let held = bed.mutex(&keeper, "held").lock().await.unwrap();
-    let nowhere = RedisServer::start();
-    let () = bed
-        .ask(cmd("REPLICAOF").arg("127.0.0.1").arg(nowhere.address().port()))
-        .await;
-    nowhere.kill();
-    passes_by_itself(&bed, &keeper, held, Refusal::ReadOnly, async || {
-        let () = bed.ask(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
-    })
-    .await;
-}
-
-/// MASTERDOWN.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_server_without_its_master_is_not_ready(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    configure(&bed, "replica-serve-stale-data", "no").await;
-    let held = bed.mutex(&keeper, "held").lock().await.unwrap();
-    let nowhere = RedisServer::start();
-    let () = bed
-        .ask(cmd("REPLICAOF").arg("127.0.0.1").arg(nowhere.address().port()))
-        .await;
-    nowhere.kill();
-    passes_by_itself(&bed, &keeper, held, Refusal::NotReady, async || {
-        let () = bed.ask(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
-    })
-    .await;
+    let admin = condition.begin(&bed).await;
+    let error = ends_on_time(budget, keeper.mutex("short").wait(budget).lock()).await;
+    assert_eq!(refusal_of(&error), condition.refusal());
+    let most = if condition.refusal() == Refusal::Durability {
+        11
+    } else {
+        20
+    };
+    assert!(traffic(bed.proxy(), "short").acquires <= most, "no storm");
+    condition.end(admin).await;
 }
 
 /// LOADING, while the server slowly reads its data set.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_loading_server_is_waited_for() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -176,75 +235,6 @@ async fn a_loading_server_is_waited_for() {
     soon("the end of the reload", reload).await.unwrap().unwrap();
 }
 
-/// NOREPLICAS, until a replica is back. `try_lock` reports it at once.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn too_few_replicas_are_waited_for(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let held = bed.mutex(&keeper, "held").lock().await.unwrap();
-    configure(&bed, "min-replicas-to-write", "1").await;
-    let tried = bed.mutex(&keeper, "tried");
-    assert_eq!(refused_at_once(tried.try_lock()).await, Refusal::Durability);
-    assert_eq!(traffic(bed.proxy(), "tried").acquires, 1);
-    passes_by_itself(&bed, &keeper, held, Refusal::Durability, async || {
-        configure(&bed, "min-replicas-to-write", "0").await;
-    })
-    .await;
-    assert!(traffic(bed.proxy(), "short").acquires < 12, "no storm");
-}
-
-/// MISCONF, until a snapshot succeeds. A folder blocks the snapshot's path.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_server_that_cannot_persist_is_waited_for(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let held = bed.mutex(&keeper, "held").lock().await.unwrap();
-    break_persistence(&bed).await;
-    let tried = bed.mutex(&keeper, "tried");
-    assert_eq!(refused_at_once(tried.try_lock()).await, Refusal::Durability);
-    passes_by_itself(&bed, &keeper, held, Refusal::Durability, async || {
-        configure(&bed, "stop-writes-on-bgsave-error", "no").await;
-    })
-    .await;
-}
-
-async fn break_persistence(bed: &Bed) {
-    fs::create_dir(bed.server().folder().join("dump.rdb")).unwrap();
-    configure(bed, "save", "3600 1000000").await;
-    let () = bed.ask(&cmd("BGSAVE")).await;
-    wait_until("a failed snapshot", SOON, async || {
-        bed.server().info_field("persistence", "rdb_last_bgsave_status").await == "err"
-    })
-    .await;
-}
-
-/// A release that the server refuses has not happened; it is repeated, and the lock is free long before its lease ends.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_release_that_was_refused_is_repeated(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let lease = Lease::fixed(Duration::from_secs(60));
-    let dropped = bed.mutex(&keeper, "dropped").lease(lease).lock().await.unwrap();
-    let unlocked = bed.mutex(&keeper, "unlocked").lease(lease).lock().await.unwrap();
-    let seen = bed.proxy().on(releases("dropped")).delay_requests(Duration::ZERO);
-    configure(&bed, "min-replicas-to-write", "1").await;
-    drop(dropped);
-    let unlocking = spawn(unlocked.unlock());
-    seen.fired_times(2, Duration::from_secs(5)).await;
-    configure(&bed, "min-replicas-to-write", "0").await;
-    assert_eq!(soon("the release", unlocking).await.unwrap(), Ok(Unlocked::Freed));
-    for name in ["dropped", "unlocked"] {
-        let mutex = bed.mutex(&other, name).wait(Duration::from_secs(4));
-        mutex
-            .lock()
-            .await
-            .expect("long before the lease ends")
-            .unlock()
-            .await
-            .unwrap();
-    }
-}
-
 /// NOPERM, for the whole call and inside of a script. It is never repeated.
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_missing_permission_is_reported_at_once(layout: Layout) {
@@ -262,25 +252,11 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
         let keeper = Keeper::connect(&url).await.unwrap();
         let mutex = bed.mutex(&keeper, "denied").wait(SOON);
         bed.proxy().clear_log();
-        let asked = bed.proxy().on(acquires("denied")).delay_requests(Duration::ZERO);
         for call in [mutex.try_lock().await, mutex.lock().await] {
-            let error = call.map(drop).unwrap_err();
-            let shown = format!("{error} {error:?}");
-            assert!(!shown.contains(CANARY), "a password in {shown}");
-            let typed = matches!(
-                error,
-                Error::Refused {
-                    refusal: Refusal::Permission,
-                    ..
-                }
-            );
-            assert!(typed, "{user}: {error:?}");
+            assert_eq!(refusal_of(&call.unwrap_err()), Refusal::Permission, "{user}");
         }
-        assert_eq!(asked.times_fired(), 2, "{user}: no storm");
-        wait_until("no lock", Duration::from_secs(3), async || {
-            !bed.is_locked("denied").await
-        })
-        .await;
+        assert_no_retry(&bed);
+        wait_until("no lock", SOON, async || !bed.is_locked("denied").await).await;
     }
 }
 
@@ -294,11 +270,11 @@ async fn wrong_credentials_are_reported_at_once_and_not_shown() {
         format!("redis://:{CANARY}@{address}/"),
         format!("redis://nobody:{CANARY}@{address}/"),
     ] {
-        assert_eq!(refused_at_once(Keeper::connect(&url)).await, Refusal::Permission);
+        assert_eq!(refused(Keeper::connect(&url)).await, Refusal::Permission);
     }
     let builder = Keeper::builder().password(CANARY);
     assert_eq!(
-        refused_at_once(builder.connect(&format!("redis://{address}/"))).await,
+        refused(builder.connect(&format!("redis://{address}/"))).await,
         Refusal::Permission
     );
     let keeper = Keeper::builder()
@@ -322,9 +298,9 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
     drop(bed.mutex(&keeper, "before").lock().await.unwrap());
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
     bed.proxy().reset_all();
-    let mutex = bed.mutex(&keeper, "after").wait(SOON);
+    let mutex = bed.mutex(&keeper, "after").wait(HOUR);
     // The reset may have hit an in-flight request, so the effect may be unknown.
-    let error = fails_at_once(mutex.lock()).await;
+    let error = soon("a refusal", mutex.lock()).await.unwrap_err();
     assert_eq!(refusal_of(&error), Refusal::Permission);
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("on")).await;
     drop(soon("the lock afterwards", mutex.lock()).await.unwrap());
@@ -337,7 +313,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     let keeper = bed.behind_proxy().await;
     let mut admin = bed.server().connection().await;
     let connected: usize = bed.server().client_list().await.len();
-    let limit = async |connection: &mut redis::aio::MultiplexedConnection, most: usize| {
+    let limit = async |connection: &mut MultiplexedConnection, most: usize| {
         let mut command = cmd("CONFIG");
         command.arg("SET").arg("maxclients").arg(most);
         command.exec_async(connection).await.unwrap();
@@ -349,9 +325,8 @@ async fn a_full_server_is_reported_and_waited_for() {
     .await;
     let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
     limit(&mut admin, list.lines().count()).await;
-    let asked = Instant::now();
     let error = Keeper::connect(&bed.server().url()).await.unwrap_err();
-    assert!(asked.elapsed() < FAST && !error.is_contention(), "{error:?}");
+    assert!(!error.is_contention(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
     let reported = matches!(
         error,

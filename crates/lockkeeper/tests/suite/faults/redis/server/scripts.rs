@@ -1,18 +1,22 @@
-//! Flushed scripts, a server busy with another client's script, and the traffic per call.
+//! Flushed scripts, and the traffic per call.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal, Unlocked};
-use lockkeeper_testkit::{Matcher, Proxy, wait_until};
+use futures_util::future::join_all;
+use lockkeeper::{HoldState, Keeper, Layout, Lease, Unlocked};
+use lockkeeper_testkit::{Matcher, Proxy};
 use redis::cmd;
 
-use crate::fixture::bed::{locking, traffic};
-use crate::fixture::{Bed, LAYOUTS, SOON, soon};
+use crate::fixture::bed::locking;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon, until};
 
 /// Each operation is one `EVALSHA`. The script source is not sent again.
 /// From mike-marcacci/node-redlock#77.
-#[test(multi_thread, wire = LAYOUTS)]
+///
+/// It is timed, because a stall adds a hedged request.
+#[test(multi_thread, timed = LAYOUTS)]
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -35,18 +39,17 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
 }
 
 /// Renewal and release reload flushed scripts. From mike-marcacci/node-redlock#77.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_flush_while_held_is_not_noticed(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let lease = Lease::renewed(Duration::from_secs(1));
+#[test(wire, multi_thread)]
+async fn a_flush_while_held_is_not_noticed() {
+    let bed = Bed::new(Layout::Redisson);
+    let clock = SteeredClock::running();
+    let keeper = bed.behind_proxy_with(Keeper::builder().clock(clock.clone()), "").await;
+    let (other, lease) = (bed.direct().await, Lease::renewed(HOUR));
     let guard = bed.mutex(&keeper, "flushed").lease(lease).lock().await.unwrap();
     let flush = async || bed.ask::<()>(cmd("SCRIPT").arg("FLUSH")).await;
     flush().await;
-    // Well beyond the lease, so that only renewals can have kept it.
-    let held_until = Instant::now() + Duration::from_millis(1500);
-    wait_until("a hold kept by renewals", SOON, async || Instant::now() > held_until).await;
-    assert!(!matches!(guard.state(), HoldState::Lost(_)), "{guard:?}");
+    clock.until_renewed(|| guard.remaining()).await;
+    assert_eq!(guard.state(), HoldState::Held);
     assert!(bed.ttl("flushed").await > 0);
     flush().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -55,52 +58,36 @@ async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keepers = [bed.direct().await, bed.direct().await];
-    let work = async {
-        let mut tasks = tokio::task::JoinSet::new();
-        for task in 0..4 {
-            let mutex = bed
-                .mutex(&keepers[task % 2], &format!("flushes{}", task / 2))
-                .wait(SOON);
-            tasks.spawn(async move {
-                for _ in 0..60 {
-                    let guard = mutex.lock().await.expect("nothing to be noticed");
-                    guard
-                        .extend(Duration::from_secs(40))
-                        .await
-                        .expect("nothing to be noticed");
-                    guard.unlock().await.expect("nothing to be noticed");
-                }
-            });
-        }
-        while let Some(done) = tasks.join_next().await {
-            done.unwrap();
-        }
-    };
-    tokio::pin!(work);
-    let mut connection = bed.server().connection().await;
-    let mut flushes = 0;
-    loop {
-        tokio::select! {
-            () = &mut work => break,
-            () = tokio::time::sleep(Duration::from_millis(5)) => {
-                cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
-                flushes += 1;
+/// In each round, one of four callers flushes the scripts while the others use them.
+#[test(wire, multi_thread)]
+async fn flushes_all_the_time_are_not_noticed() {
+    let bed = Bed::new(Layout::Redisson);
+    let (keepers, connection) = (
+        [bed.direct().await, bed.direct().await],
+        bed.server().connection().await,
+    );
+    join_all((0..4).map(async |task| {
+        let mutex = keepers[task % 2].mutex(format!("flushes{}", task / 2)).wait(SOON);
+        for round in 0..60 {
+            let guard = mutex.lock().await.unwrap();
+            if round % 4 == task {
+                cmd("SCRIPT")
+                    .arg("FLUSH")
+                    .exec_async(&mut connection.clone())
+                    .await
+                    .unwrap();
             }
+            guard.extend(Duration::from_secs(40)).await.unwrap();
+            guard.unlock().await.unwrap();
         }
-        // About two hundred are enough. Counted, since a busy machine takes longer for each.
-        assert!(flushes < 5_000, "no end");
-    }
-    assert!(flushes > 0);
+    }))
+    .await;
 }
 
 /// Whenever the script was loaded, it is flushed before the call that needs it.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_flush_right_before_the_call_every_time_is_not_noticed() {
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let mut connection = bed.server().connection().await;
     let mut flushes = 0;
@@ -118,65 +105,22 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
     };
     let mut load = hold_next_load();
     let call = locking(&bed.mutex(&keeper, "worst").wait(SOON));
-    let started = Instant::now();
-    while !call.is_finished() && flushes < 6 && started.elapsed() < SOON {
-        if load.times_fired() > 0 {
-            cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
-            flushes += 1;
-            std::mem::replace(&mut load, hold_next_load()).release();
+    while flushes < 6 {
+        until("a load or the grant", async || {
+            load.times_fired() > 0 || call.is_finished()
+        })
+        .await;
+        if call.is_finished() {
+            break;
         }
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
+        flushes += 1;
+        std::mem::replace(&mut load, hold_next_load()).release();
     }
     load.release();
     assert!(flushes > 2, "{flushes} flushes show nothing");
     let (guard, _) = soon("the lock", call).await.unwrap().expect("nothing to be noticed");
     guard.unlock().await.unwrap();
-}
-
-/// Another client runs an endless script. The keeper must not kill it.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_busy_server_is_waited_for(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let mut killer = bed.server().connection().await;
-    let mut culprit = bed.server().connection().await;
-    let () = bed.ask(cmd("CONFIG").arg("SET").arg("lua-time-limit").arg(50)).await;
-    let endless = tokio::spawn(async move {
-        cmd("EVAL")
-            .arg("while true do end")
-            .arg(0)
-            .exec_async(&mut culprit)
-            .await
-    });
-    wait_until("a busy server", SOON, async || {
-        let reported = cmd("PING").query_async::<String>(&mut killer).await;
-        reported.is_err_and(|error| error.code() == Some("BUSY"))
-    })
-    .await;
-    let calls = bed.proxy().requests_of("SCRIPT");
-    let waiting = locking(&bed.mutex(&keeper, "busy").wait(SOON));
-    wait_until("repeats", SOON, async || traffic(bed.proxy(), "busy").acquires >= 3).await;
-    assert!(!waiting.is_finished());
-    let short = bed.mutex(&keeper, "busy-too").wait(Duration::from_millis(200));
-    let refused = short.lock().await.unwrap_err();
-    // The last retry may have timed out before its reply.
-    let typed = matches!(
-        refused,
-        Error::Refused {
-            refusal: Refusal::NotReady,
-            ..
-        } | Error::Unreachable { .. }
-    );
-    assert!(typed, "{refused:?}");
-    cmd("SCRIPT").arg("KILL").exec_async(&mut killer).await.unwrap();
-    let (guard, _) = soon("the lock after the script", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(
-        bed.proxy().requests_of("SCRIPT"),
-        calls,
-        "the keeper killed or loaded nothing"
-    );
-    assert!(endless.await.unwrap().is_err());
 }
 
 /// The client dies after each of its requests in turn. Each step is one command, so none is left half done.

@@ -9,9 +9,11 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 use tokio::task::JoinHandle;
 
-use super::signals::MOMENT;
 use crate::fixture::bed::locking;
-use crate::fixture::{Bed, LAYOUTS, SOON, soon};
+use crate::fixture::{Bed, SOON, soon};
+
+/// Less than the second after which a waiter without a subscription retries.
+const MOMENT: Duration = Duration::from_millis(900);
 
 /// A holder and a subscribed waiter, whose signal connection the test then breaks.
 struct Listening {
@@ -84,9 +86,9 @@ impl Listening {
 }
 
 /// The connection delivers neither messages nor errors. Only the heartbeat detects that. From redis-rs/redis-rs#404.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_silent_signal_connection_is_found_out(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_silent_signal_connection_is_found_out() {
+    let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "silent").await;
     let hole = bed
         .proxy()
@@ -98,7 +100,7 @@ async fn a_silent_signal_connection_is_found_out(layout: Layout) {
 }
 
 /// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "dark").await;
@@ -111,9 +113,9 @@ async fn a_release_during_a_black_hole_is_found_within_two_probes() {
 }
 
 /// The server closes a subscriber whose output is larger than its limit. From redis-rs/redis-rs#404.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_signal_connection_closed_by_its_output_limit_is_replaced() {
+    let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "output").await;
     let limit = "pubsub 1024 1024 1";
     let () = bed
@@ -127,9 +129,9 @@ async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layo
 }
 
 /// From redis-rs/redis-rs#404.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_reset_signal_connection_is_replaced(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_reset_signal_connection_is_replaced() {
+    let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "reset").await;
     assert_eq!(bed.proxy().reset(&Matcher::subscribers()), 1);
     listening.is_replaced(&bed).await;
@@ -137,9 +139,9 @@ async fn a_reset_signal_connection_is_replaced(layout: Layout) {
 }
 
 /// Subscriptions that are cut all the time cost speed at most.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(long, multi_thread)]
+async fn subscribers_killed_again_and_again_lose_no_wake_up() {
+    let bed = Bed::new(Layout::Redisson);
     let keepers = [bed.direct().await, bed.direct().await];
     let work = async {
         let mut tasks = tokio::task::JoinSet::new();

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use futures_util::future::select_all;
+use lockkeeper::{Keeper, Layout, Lease, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, Rule, free_address, wait_until};
 
-use crate::fixture::LAYOUTS;
 use crate::fixture::{Bed, SOON, ms, soon};
 
 /// Black-holes all open connections.
@@ -19,76 +19,41 @@ fn silence_until(bed: &Bed, connections: u64) -> Rule {
     bed.proxy().on(old).black_hole()
 }
 
-/// A hold whose connections are black-holed, and a control hold on healthy connections.
-///
-/// The control has the same lease but less time per renewal. It is lost only if the machine stalls.
-struct Held {
-    mutex: Mutex,
-    calm: Mutex,
-    guards: (MutexGuard, MutexGuard),
-}
-
-impl Held {
-    async fn take(mutex: Mutex, calm: Mutex) -> Self {
-        let guards = (mutex.lock().await.unwrap(), calm.lock().await.unwrap());
-        Self { mutex, calm, guards }
-    }
-
-    async fn check(&mut self) {
-        let is_lost = |guard: &MutexGuard| matches!(guard.state(), HoldState::Lost(_));
-        if is_lost(&self.guards.0) {
-            assert!(is_lost(&self.guards.1), "{:?}", self.guards);
-            eprintln!("the machine stood still: {:?}", self.guards);
-            self.guards = (self.mutex.lock().await.unwrap(), self.calm.lock().await.unwrap());
-        }
+/// Asserts that no hold is lost within `length`.
+async fn are_kept(guards: &[MutexGuard], length: Duration) {
+    let losses = select_all(guards.iter().map(|guard| Box::pin(guard.lost())));
+    if let Ok((reason, index, _)) = tokio::time::timeout(length, losses).await {
+        panic!("{}: {reason}", guards[index].name());
     }
 }
 
 /// For every lease length, renewal moves to a new connection in time, repeatedly.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn holds_outlive_silent_connections(layout: Layout) {
-    let bed = Bed::new(layout);
-    let other = bed.direct().await;
-    let mut held = Vec::new();
+#[test(long, multi_thread)]
+async fn holds_outlive_silent_connections() {
+    let bed = Bed::new(Layout::Redisson);
+    let mut guards = Vec::new();
     for lease in [ms(500), ms(2_000), ms(7_000)] {
         // Use one keeper per hold, so that no hold profits from another's reconnect.
-        let keeper = bed.behind_proxy().await;
-        let mutex = |keeper, name: &str| {
-            bed.mutex(keeper, &format!("{name}:{lease:?}"))
-                .lease(Lease::renewed(lease))
-        };
-        let calm = mutex(&other, "calm").margin(lease * 2 / 5);
-        held.push(Held::take(mutex(&keeper, "silent"), calm).await);
+        let mutex = bed.behind_proxy().await.mutex(format!("{lease:?}"));
+        guards.push(mutex.lease(Lease::renewed(lease)).lock().await.unwrap());
     }
-    let started = Instant::now();
-    for round in 1..=3 {
+    for _ in 0..3 {
         // The first new connection hangs too, as after a lost packet.
         let silent = silence_until(&bed, bed.proxy().connections() + 1);
-        while started.elapsed() < ms(3_000) * round {
-            for held in &mut held {
-                held.check().await;
-            }
-            tokio::time::sleep(ms(20)).await;
-        }
+        are_kept(&guards, ms(3_000)).await;
         silent.fired().await;
     }
 }
 
 /// No lock was held during the outage, so the keeper has not noticed that its renewal connection is dead.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn the_next_hold_after_an_outage_survives(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let lease = Lease::renewed(ms(1_500));
-    let (mutex, calm) = (bed.mutex(&keeper, "next"), bed.mutex(&other, "calm"));
+#[test(timed, multi_thread)]
+async fn the_next_hold_after_an_outage_survives() {
+    let bed = Bed::new(Layout::Redisson);
+    let mutex = bed.behind_proxy().await.mutex("next");
     silence(&bed);
     wait_until("a lock afterwards", SOON, async || mutex.try_lock().await.map(drop)).await;
-    let mut next = Held::take(mutex.lease(lease), calm.lease(lease).margin(ms(600))).await;
-    let started = Instant::now();
-    while started.elapsed() < ms(4_000) {
-        next.check().await;
-        tokio::time::sleep(ms(20)).await;
-    }
+    let guard = mutex.lease(Lease::renewed(ms(1_500))).lock().await.unwrap();
+    are_kept(&[guard], ms(4_000)).await;
 }
 
 /// Begins an outage in which the keeper's own thread tries to release a lock, and ends it just after an attempt.
@@ -96,7 +61,7 @@ async fn the_next_hold_after_an_outage_survives(layout: Layout) {
 /// The pause before the next attempt has then grown beyond `lease`.
 async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Duration, lease: Duration) {
     let keeper = Keeper::connect(&format!("{}?connect-limit=30s", bed.proxy().url())).await;
-    let (keeper, other) = (keeper.unwrap(), bed.direct().await);
+    let keeper = keeper.unwrap();
     let guard = bed.mutex(&keeper, "before").lock().await.unwrap();
     outage();
     drop(guard);
@@ -111,23 +76,18 @@ async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Durati
     bed.proxy().clear();
     bed.proxy().set_upstream(bed.server().address());
 
-    let mutex = |keeper, name| bed.mutex(keeper, name).lease(Lease::renewed(lease));
-    let mut next = Held::take(mutex(&keeper, "next"), mutex(&other, "calm").margin(lease * 2 / 5)).await;
-    let started = Instant::now();
-    while started.elapsed() < lease * 3 / 2 {
-        next.check().await;
-        tokio::time::sleep(ms(20)).await;
-    }
+    let guard = keeper.mutex("next").lease(Lease::renewed(lease)).lock().await.unwrap();
+    are_kept(&[guard], lease * 3 / 2).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(long, multi_thread)]
 async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
     let bed = Bed::new(Layout::Redisson);
     let outage = || drop(bed.proxy().on(Matcher::any()).black_hole());
     the_next_hold_survives(&bed, outage, ms(3_000), ms(1_500)).await;
 }
 
-#[test(wire, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
     let bed = Bed::new(Layout::Redisson);
     let outage = || {
@@ -147,9 +107,9 @@ async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output =
     outcome
 }
 
-#[test(multi_thread, wire = LAYOUTS)]
-async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn calls_find_their_way_around_a_silent_connection() {
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "found");
     let guard = around_the_silence(&bed, "a try", mutex.try_lock()).await.unwrap();
@@ -177,9 +137,9 @@ async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
 
 /// Very short waits end before they can detect a dead connection. The keeper must replace it anyway, but must keep one
 /// that is only slow.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_silent_connection_is_replaced_though_nobody_waits_long(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let (brief, dropped) = (bed.mutex(&keeper, "brief").wait(ms(5)), bed.mutex(&keeper, "dropped"));
     silence(&bed);

@@ -1,112 +1,16 @@
-//! Requests with an unknown outcome: lost, slow and repeated replies, cancelled callers and frozen servers.
+//! Requests with an unknown outcome: lost, slow, late and repeated ones.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lockkeeper::{Effect, HoldState, Keeper, Layout, Lease, Unlocked};
+use lockkeeper::{Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
-use crate::fixture::bed::{CLOCK_KEY, Traffic, locking, traffic};
-use crate::fixture::scripts::{acquires, releases, renewals};
-use crate::fixture::{Bed, LAYOUTS, SOON, assert_unreachable, soon};
-
-/// The grant arrives after its caller was cancelled. From redisson/redisson#2714.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let held_back = bed.proxy().on(acquires("cancelled")).hold_replies();
-    let lease = Lease::renewed(Duration::from_millis(600));
-    let call = locking(&bed.mutex(&keeper, "cancelled").lease(lease));
-    held_back.fired().await;
-    assert!(bed.is_locked("cancelled").await, "granted, and nobody knows");
-    call.abort();
-    assert!(call.await.unwrap_err().is_cancelled());
-    // The release waits neither for the reply nor for the lease.
-    let gone = Instant::now();
-    wait_until("the grant given back", Duration::from_millis(500), async || {
-        !bed.is_locked("cancelled").await
-    })
-    .await;
-    held_back.release();
-    let guard = soon("the lock", bed.mutex(&other, "cancelled").lock()).await.unwrap();
-    soon(
-        "three renewal periods",
-        tokio::time::sleep_until((gone + Duration::from_millis(700)).into()),
-    )
-    .await;
-    assert_eq!(traffic(bed.proxy(), "cancelled").renewals, 0);
-    assert_eq!(guard.state(), HoldState::Held);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    bed.nothing_is_left_of("cancelled").await;
-}
-
-/// The retry finds the hold that the first request created. From redisson/redisson#7367.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_slow_reply_leaves_one_hold(layout: Layout) {
-    let bed = Bed::recorded(layout);
-    let limit = Duration::from_millis(250);
-    let keeper = bed.behind_proxy_within(limit).await;
-    let slow = bed.proxy().on(acquires("slow")).times(1).delay_replies(limit * 2);
-    let mutex = bed.mutex(&keeper, "slow").wait(SOON);
-    let guard = soon("the lock", mutex.lock()).await.unwrap();
-    slow.fired().await;
-    assert!(traffic(bed.proxy(), "slow").acquires >= 2, "sent again");
-    let other = bed.direct().await;
-    let seen = other.inspect("slow").await.unwrap();
-    assert_eq!((seen.holders.len(), seen.holders[0].holds), (1, 1));
-    assert_eq!(seen.holders[0].owner, guard.owner());
-    assert_eq!(seen.token, Some(guard.token()), "the repeat was given no other token");
-    assert_eq!(bed.grants("slow"), 1);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    drop(
-        soon("the lock after one unlock", bed.mutex(&other, "slow").try_lock())
-            .await
-            .unwrap(),
-    );
-}
-
-/// The grant arrives after the call has already failed at its response limit. From leandromoreira/redlock-rb#76.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn an_acquire_answered_too_late_is_released(layout: Layout) {
-    let bed = Bed::new(layout);
-    let limit = Duration::from_millis(100);
-    let keeper = bed.behind_proxy_within(limit).await;
-    let other = bed.direct().await;
-    let slow = bed.proxy().on(acquires("late")).delay_replies(limit * 3);
-    let lease = Lease::fixed(Duration::from_secs(60));
-    let error = bed.mutex(&keeper, "late").lease(lease).try_lock().await.unwrap_err();
-    assert_unreachable(&error);
-    assert_eq!(error.effect(), Effect::Possible);
-    slow.fired().await;
-    let mutex = bed.mutex(&other, "late").wait(Duration::from_secs(1));
-    let guard = mutex.lock().await.expect("long before the lease ends");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    bed.nothing_is_left_of("late").await;
-}
-
-/// A thawed server runs its backlog after the callers have given up.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
-    let bed = Bed::recorded(layout);
-    let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_within(limit).await;
-    bed.server().freeze();
-    let refused = bed.mutex(&keeper, "frozen").try_lock().await;
-    let error = refused.unwrap_err();
-    bed.server().thaw();
-    assert_unreachable(&error);
-    assert_eq!(error.effect(), Effect::Possible);
-    bed.nothing_is_left_of("frozen").await;
-    let guard = soon(
-        "the lock, on the same keeper",
-        bed.mutex(&keeper, "frozen").wait(SOON).lock(),
-    )
-    .await;
-    assert_eq!(guard.unwrap().unlock().await, Ok(Unlocked::Freed));
-}
+use crate::fixture::bed::{CLOCK_KEY, Traffic, traffic};
+use crate::fixture::scripts::{acquires, releases};
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, assert_unreachable, soon};
 
 /// The client is dead and no clean-up runs, so the script itself must reject the stale request.
-#[test(multi_thread, wire = LAYOUTS)]
+#[test(multi_thread, timed = LAYOUTS)]
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
@@ -133,13 +37,8 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     let keeper = bed.behind_proxy().await;
     let tokens = bed.writes(CLOCK_KEY, "ZADD");
     let lost = bed.proxy().on(acquires("lost")).swallow_reply_then_reset();
-    let asked = Instant::now();
-    let guard = soon("the lock", bed.mutex(&keeper, "lost").lock()).await.unwrap();
-    assert!(
-        asked.elapsed() < Duration::from_secs(2),
-        "no lease had to end: {:?}",
-        asked.elapsed()
-    );
+    let mutex = bed.mutex(&keeper, "lost").lease(Lease::fixed(HOUR));
+    let guard = soon("the lock", mutex.lock()).await.unwrap();
     lost.fired().await;
     assert_eq!(bed.grants("lost"), 1);
     assert_eq!(bed.writes(CLOCK_KEY, "ZADD"), tokens + 1, "one token");
@@ -149,34 +48,11 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     bed.nothing_is_left_of("lost").await;
 }
 
-/// The first request is stuck on an old connection until after its use-by time.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
-    let bed = Bed::recorded(layout);
-    let limit = Duration::from_millis(150);
-    let keeper = bed.behind_proxy_within(limit).await;
-    let stuck = bed.proxy().on(acquires("stuck")).nth(1).hold_requests();
-    let guard = soon("the lock", bed.mutex(&keeper, "stuck").wait(SOON).lock())
-        .await
-        .unwrap();
-    stuck.fired().await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    soon("all clean-up", keeper.close()).await;
-    let ran = bed.server().calls("evalsha").await;
-    stuck.release();
-    wait_until("the late request", SOON, async || {
-        bed.server().calls("evalsha").await > ran
-    })
-    .await;
-    assert_eq!(bed.grants("stuck"), 1, "only the request that was answered");
-    assert!(!bed.is_locked("stuck").await);
-}
-
 /// The first request arrives before its use-by time, but after its retry was granted and released. The revocation
 /// of the owner id must still be running then.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
-    let bed = Bed::recorded(layout);
+#[test(timed, multi_thread)]
+async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
+    let bed = Bed::recorded(Layout::Redisson);
     // Chain two proxies: the near one resets the connection, the far one delays the request.
     let near = Proxy::start(bed.proxy().address());
     let keeper = Keeper::connect(&near.url()).await.unwrap();
@@ -202,9 +78,9 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
 
 /// The first release freed the lock, so the retry finds nothing. The result is that the hold ended, not that it
 /// was lost.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(wire, multi_thread)]
+async fn a_lost_reply_of_a_release_is_no_theft() {
+    let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let guard = bed.mutex(&keeper, "theft").lock().await.unwrap();
     let lost = bed.proxy().on(releases("theft")).swallow_reply_then_reset();
@@ -223,20 +99,6 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     soon("all clean-up", keeper.close()).await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed), "no late request freed it");
     bed.nothing_is_left_of("theft").await;
-}
-
-/// The first release never arrived, so the retry frees the lock and reports that.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_lost_release_is_repeated(layout: Layout) {
-    let bed = Bed::new(layout);
-    let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_within(limit).await;
-    let guard = bed.mutex(&keeper, "swallowed").lock().await.unwrap();
-    let hole = bed.proxy().on(releases("swallowed")).nth(1).black_hole();
-    let outcome = soon("the release", guard.unlock()).await;
-    hole.fired().await;
-    assert_eq!(outcome, Ok(Unlocked::Freed));
-    bed.nothing_is_left_of("swallowed").await;
 }
 
 /// The network duplicates requests.
@@ -287,9 +149,9 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
 }
 
 /// The driver's default timeout of 500 ms does not apply. A uniformly slow connection is not replaced.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
-    let bed = Bed::new(layout);
+#[test(timed, multi_thread)]
+async fn a_reply_slower_than_the_drivers_default_is_awaited() {
+    let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let slow = bed.proxy().on(Matcher::any()).delay_replies(Duration::from_millis(700));
     let guard = bed.mutex(&keeper, "patient").try_lock().await.unwrap();
@@ -297,29 +159,4 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
     assert!(slow.times_fired() >= 2);
     let Traffic { acquires, releases, .. } = traffic(bed.proxy(), "patient");
     assert_eq!((acquires, releases), (1, 1), "neither was sent again");
-}
-
-/// A lost renewal is retried within the lease. It never re-acquires a lock that is gone.
-#[test(multi_thread, wire = LAYOUTS)]
-async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layout) {
-    let bed = Bed::new(layout);
-    let limit = Duration::from_millis(150);
-    let keeper = bed.behind_proxy_within(limit).await;
-    let lease = Lease::renewed(Duration::from_millis(1500));
-    let guard = bed.mutex(&keeper, "renewed").lease(lease).lock().await.unwrap();
-    let lost = bed.proxy().on(renewals("renewed")).swallow_reply_then_reset();
-    lost.fired().await;
-    let renewed = traffic(bed.proxy(), "renewed").renewals;
-    wait_until("the repeat", SOON, async || {
-        traffic(bed.proxy(), "renewed").renewals > renewed
-    })
-    .await;
-    wait_until("a hold beyond doubt", SOON, async || {
-        guard.state() == HoldState::Held && guard.remaining() > Duration::from_millis(1000)
-    })
-    .await;
-    assert!(bed.ask::<bool>(redis::cmd("DEL").arg("renewed")).await);
-    soon("the loss", guard.lost()).await;
-    assert!(!bed.is_locked("renewed").await);
-    drop(guard);
 }

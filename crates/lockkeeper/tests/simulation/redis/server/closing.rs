@@ -1,0 +1,147 @@
+//! Closing the keeper while calls are in flight.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{CloseReport, Error, HoldState, Keeper, Layout, Lease, LossReason, Refusal};
+use tokio::time::sleep;
+
+use super::unreachable_after;
+use crate::fixture::{Bed, acquires, locking, ms, releases, secs, spawn, timed};
+
+/// How often `close` checks whether the clean-up is done.
+const CLOSE_POLL: Duration = ms(5);
+
+/// An attempt that is answered "busy" after the keeper was closed must not queue up and wait.
+#[test(paused)]
+async fn a_direct_attempt_reports_that_the_keeper_closed() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, other) = (bed.client(), bed.client());
+    let _held = other.mutex("seat").lock().await.unwrap();
+    let slow = client.link.on(acquires("seat")).times(1).hold_requests();
+    let direct = locking(&client.mutex("seat"));
+    slow.fired().await;
+    let keeper = client.keeper.clone();
+    let closing = spawn(async move { keeper.close().await });
+    sleep(ms(100)).await;
+    slow.release();
+    assert_eq!(direct.await.unwrap().map(drop), Err(Error::Closed));
+    assert_eq!(closing.await.unwrap(), CloseReport::default());
+    assert_eq!(client.traffic("seat")[0], 1);
+    assert_eq!(bed.server().inspect("seat").waiting.len(), 0);
+}
+
+/// `close` waits until an in-flight grant is released.
+#[test(paused)]
+async fn closing_waits_for_attempts_on_their_way() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let slow = client.link.on(acquires("seat")).times(1).hold_replies();
+    let direct = locking(&client.mutex("seat"));
+    slow.fired().await;
+    let closing = spawn(async move { client.close().await });
+    sleep(ms(100)).await;
+    assert!(!closing.is_finished());
+    slow.release();
+    let (report, took) = timed(closing).await;
+    assert_eq!((report.unwrap().timed_out, took), (false, CLOSE_POLL));
+    assert!(!bed.server().exists("seat"));
+    assert_eq!(direct.await.unwrap().map(drop), Err(Error::Closed));
+}
+
+/// A waiter held no lock, so `close` must not count it as freed. That is so at each stage of its wait.
+#[test(paused)]
+async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
+    let bed = Bed::new(Layout::Redisson);
+    let _held = bed.client().mutex("seat").lock().await.unwrap();
+    for waited in (1..10).map(ms) {
+        let client = bed.client();
+        let waiting = locking(&client.mutex("seat"));
+        sleep(waited).await;
+        assert!(waited < ms(7) || bed.server().inspect("seat").waiting.len() == 1);
+        assert_eq!(client.close().await, CloseReport::default(), "{waited:?}");
+        assert_eq!(waiting.await.unwrap().map(drop), Err(Error::Closed));
+        assert_eq!(bed.server().inspect("seat").waiting.len(), 0, "{waited:?}");
+    }
+}
+
+#[test(paused)]
+async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let _guard = client.mutex("seat").lock().await.unwrap();
+    client.link.on(releases("seat")).refuse(Refusal::Permission);
+    let (report, took) = timed(client.close()).await;
+    assert!(bed.server().exists("seat"));
+    assert_eq!((report.freed, report.unconfirmed), (vec![], vec!["seat".to_owned()]));
+    assert_eq!(took, CLOSE_POLL);
+}
+
+/// An unsent request needs no clean-up, so a program's exit does not wait for a dead server.
+#[test(paused, model = ["mutex", "fair", "write", "read", "permit", "multi"])]
+async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static str) {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, wait) = (bed.client(), ms(300));
+    bed.network.stop(0);
+    unreachable_after(async {
+        match kind {
+            "mutex" => client.mutex("seat").wait(wait).lock().await.map(drop),
+            "fair" => client.fair_mutex("seat").wait(wait).lock().await.map(drop),
+            "write" => client.rwlock("seat").wait(wait).write().await.map(drop),
+            "read" => client.rwlock("seat").wait(wait).read().await.map(drop),
+            "permit" => client.semaphore("seat").wait(wait).acquire().await.map(drop),
+            _ => client.multi_mutex(["seat", "row"]).wait(wait).lock().await.map(drop),
+        }
+    })
+    .await;
+    assert_eq!(timed(client.close()).await, (CloseReport::default(), CLOSE_POLL));
+}
+
+/// The caller's limit also bounds the removal of a queue entry. An entry that remains is reported.
+#[test(paused)]
+async fn close_within_keeps_its_limit_despite_a_queue_entry() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, other) = (bed.client(), bed.client());
+    let held = other.fair_mutex("seat").lock().await.unwrap();
+    let waiting = locking(&client.fair_mutex("seat").wait(secs(2)));
+    bed.somebody_listens("seat").await;
+    assert_eq!(bed.server().inspect("seat").waiting.len(), 1);
+    bed.network.freeze(0);
+    waiting.await.unwrap().unwrap_err();
+    let (report, took) = timed(client.close_within(ms(200))).await;
+    assert_eq!((report.timed_out, report.freed.len(), took), (true, 0, ms(200)));
+    bed.network.thaw(0);
+    held.unlock().await.unwrap();
+    assert!(!client.close_within(secs(10)).await.timed_out);
+    bed.nothing_left().await;
+}
+
+#[test(paused)]
+async fn closing_ends_calls_that_the_server_leaves_unanswered() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client_from(Keeper::builder().unreachable_after(secs(600)));
+    let mutex = client.mutex("seat").lease(Lease::fixed(secs(600)));
+    let (guard, election) = (mutex.lock().await.unwrap(), client.election("scheduler"));
+    let held = client.link.on(Matcher::requests()).hold_requests();
+    let extending = spawn(async move { timed(guard.extend(secs(900))).await });
+    let asking = spawn(async move { timed(election.leader()).await });
+    held.fired_times(2).await;
+    client.close_within(ms(100)).await;
+    let closed = Err(Error::Lost(LossReason::KeeperClosed));
+    assert_eq!(extending.await.unwrap(), (closed, Duration::ZERO));
+    let (asked, took) = asking.await.unwrap();
+    assert_eq!((asked.map(drop), took), (Err(Error::Closed), Duration::ZERO));
+}
+
+/// `close` has its own time limit and reports what it could not release. From etcd-io/etcd#10111.
+#[test(paused)]
+async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let guard = client.mutex("stuck").lock().await.unwrap();
+    client.link.partition();
+    let (report, took) = timed(client.close_within(ms(400))).await;
+    assert_eq!((report.timed_out, took), (true, ms(400)));
+    assert_eq!((report.freed.len(), report.unconfirmed), (0, vec!["stuck".to_owned()]));
+    assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
+}

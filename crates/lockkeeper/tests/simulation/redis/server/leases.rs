@@ -1,0 +1,79 @@
+//! Unusual durations as leases.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Layout, Lease, Unlocked};
+use lockkeeper_testkit::assert_invalid;
+
+use crate::fixture::{Bed, LAYOUTS, acquires, ms, secs};
+
+const DAY: Duration = secs(24 * 60 * 60);
+
+#[track_caller]
+fn assert_no_lease<T>(outcome: Result<T, Error>, duration: Duration) {
+    let outcome = outcome.map(drop);
+    assert!(
+        matches!(outcome, Err(Error::Invalid { what: "lease", .. })),
+        "{duration:?}: {outcome:?}"
+    );
+}
+
+/// From redis/redis-py#4279.
+#[test(paused, model = LAYOUTS)]
+async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (client, other) = (bed.client(), bed.client());
+    let mutex = client.mutex("lease");
+    let refused = [
+        Duration::ZERO,
+        Duration::from_nanos(1),
+        Duration::from_micros(400),
+        Duration::from_micros(999),
+        ms(1),
+        Duration::from_micros(9_999),
+        ms(30),
+        DAY + Duration::from_nanos(1),
+        secs(u64::MAX / 2),
+        Duration::MAX,
+    ];
+    for duration in refused {
+        for lease in [Lease::fixed(duration), Lease::renewed(duration)] {
+            assert_no_lease(mutex.clone().lease(lease).lock().await, duration);
+            assert_no_lease(mutex.clone().lease(lease).try_lock().await, duration);
+        }
+    }
+    let margin = mutex.clone().margin(Duration::MAX).lock().await;
+    assert_invalid(margin, "lease: drift and margin");
+    assert_eq!(bed.network.sent(), 0);
+
+    // An invalid extension must fail without ending the hold.
+    let guard = mutex.lease(Lease::fixed(secs(20))).lock().await.unwrap();
+    for duration in refused {
+        assert_no_lease(guard.extend(duration).await, duration);
+    }
+    assert_eq!(client.traffic("lease"), [1, 0, 0]);
+    assert_eq!(bed.server().ttl("lease"), Some(secs(20) - ms(1)));
+    assert!(matches!(other.mutex("lease").try_lock().await, Err(Error::Busy { .. })));
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn accepted_leases_are_rounded_up_to_milliseconds(layout: Layout) {
+    let bed = Bed::new(layout);
+    let client = bed.client();
+    for (duration, expected) in [
+        (Duration::from_micros(100_001), ms(101)),
+        (ms(250), ms(250)),
+        (Duration::from_nanos(999_999_999), secs(1)),
+        (DAY, DAY),
+    ] {
+        bed.network.clear_log();
+        let mutex = client.mutex("whole").lease(Lease::fixed(duration));
+        let guard = mutex.lock().await.unwrap();
+        assert!(guard.remaining() < duration);
+        assert_eq!(client.link.calls(&acquires("whole"))[0].lease, Some(expected));
+        assert_eq!(bed.server().ttl("whole"), Some(expected - ms(1)));
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        bed.nothing_left().await;
+    }
+}

@@ -1,0 +1,36 @@
+//! A server that fails, refuses or loses data, and a network that loses requests and replies.
+
+mod closing;
+mod data;
+mod leases;
+mod outages;
+mod refusals;
+mod short_waits;
+mod signals;
+mod unknown_outcomes;
+mod unlimited_waits;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use lockkeeper::Error;
+
+use crate::fixture::{secs, timed};
+
+/// The default response limit.
+const RESPONSE_LIMIT: Duration = secs(2);
+
+/// Asserts that a call reports an unreachable server, and not contention. Returns how long it took.
+async fn unreachable_after<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
+    let (outcome, took) = timed(call).await;
+    let error = outcome.unwrap_err();
+    assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
+    took
+}
+
+/// Asserts that a wait times out. Returns how long it took.
+async fn times_out_after<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
+    let (outcome, took) = timed(call).await;
+    assert!(matches!(outcome, Err(Error::TimedOut { .. })), "{outcome:?}");
+    took
+}

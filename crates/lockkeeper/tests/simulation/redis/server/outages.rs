@@ -1,0 +1,180 @@
+//! Dead, frozen and unreachable servers.
+//!
+//! Every call fails on time with the right error, and the keeper works again afterwards.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{Matcher, Network};
+use lockkeeper::{Effect, Error, HoldState, Layout, Lease, LossReason, Polling, Unlocked};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{times_out_after, unreachable_after};
+use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, acquires, locking, ms, renewals, secs, soon, timed};
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Stopped,
+    Frozen,
+    Isolated,
+}
+
+impl Outage {
+    fn begin(self, network: &Network) {
+        match self {
+            Self::Stopped => network.stop(0),
+            Self::Frozen => network.freeze(0),
+            Self::Isolated => network.isolate(0),
+        }
+    }
+}
+
+fn outages() -> impl Iterator<Item = (Outage, Layout)> {
+    let all = [Outage::Stopped, Outage::Frozen, Outage::Isolated].into_iter();
+    all.flat_map(|outage| LAYOUTS.map(|layout| (outage, layout)))
+}
+
+/// Covers a new call, a call that is already waiting, a try and a polling call. None reports contention or returns
+/// late, and the keeper recovers. From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
+#[test(paused, model = outages())]
+async fn waits_end_on_time(row: (Outage, Layout)) {
+    let ((outage, layout), budget, limit) = (row, ms(900), ms(300));
+    let bed = Bed::new(layout);
+    let (client, holder) = (bed.client_within(limit), bed.client());
+    let guard = holder.mutex("held").lease(Lease::fixed(secs(60))).lock().await.unwrap();
+    let mutex = |name: &str| client.mutex(name).wait(budget);
+    let (held, free, tried) = (mutex("held"), mutex("free"), mutex("tried"));
+    let zero = mutex("zero").wait(Duration::ZERO);
+    let polled = mutex("polled").polling(Polling::every(ms(40)));
+    let ((waited, took), (free, polled, tried, zero)) = tokio::join!(timed(held.lock()), async {
+        bed.somebody_listens("held").await;
+        outage.begin(&bed.network);
+        tokio::join!(
+            unreachable_after(free.lock()),
+            unreachable_after(polled.lock()),
+            unreachable_after(tried.try_lock()),
+            unreachable_after(zero.lock()),
+        )
+    });
+    assert!(waited.is_err(), "{waited:?}");
+    assert_eq!([took, free, polled], [budget; 3]);
+    if matches!(outage, Outage::Stopped) {
+        // A try gives up once the pause before its next request would end after the limit.
+        assert!(tried.max(zero) < limit, "{tried:?}, {zero:?}");
+    } else {
+        assert_eq!([tried, zero], [limit; 2]);
+    }
+    bed.network.heal_all();
+    let (again, took) = timed(client.mutex("afterwards").lock()).await;
+    assert_eq!((again.unwrap().unlock().await, took), (Ok(Unlocked::Freed), ROUND_TRIP));
+    drop(guard);
+    sleep(secs(2)).await;
+    bed.nothing_left().await;
+}
+
+/// Pauses and slow answers are both charged to the budget. From redisson/redisson#5002.
+#[test(paused, model = LAYOUTS)]
+async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (holder, waiter) = (bed.client(), bed.client());
+    let _guard = holder.mutex("polled").lock().await.unwrap();
+    waiter.link.on(acquires("polled")).delay_replies(ms(50));
+    let polling = Polling::every(ms(10)).growing(2.0, secs(1));
+    let mutex = waiter.mutex("polled").polling(polling).wait(ms(700));
+    assert_eq!(times_out_after(mutex.lock()).await, ms(700));
+    assert_eq!(waiter.traffic("polled")[0], 6);
+}
+
+/// A cancelled wait returns no guard and does not disturb the holder. From etcd-io/etcd#10111.
+#[test(paused, model = LAYOUTS)]
+async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (holder, waiter) = (bed.client(), bed.client());
+    let guard = holder.mutex("left").lock().await.unwrap();
+    let waiting = locking(&waiter.mutex("left"));
+    bed.somebody_listens("left").await;
+    waiting.abort();
+    assert!(waiting.await.unwrap_err().is_cancelled());
+    sleep(ROUND_TRIP).await;
+    assert_eq!(bed.server().channels(), [""; 0]);
+    let refused = waiter.mutex("left").try_lock().await.unwrap_err();
+    assert_eq!(refused.effect(), Effect::None);
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    drop(holder.mutex("left").try_lock().await.expect("nobody else took it"));
+    sleep(secs(60)).await;
+    assert_eq!(waiter.traffic("left")[0], 3, "two of the wait, and the try");
+}
+
+/// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
+#[test(paused, model = LAYOUTS)]
+async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
+    let (bed, limit, wait) = (Bed::new(layout), ms(200), ms(400));
+    let (client, other) = (bed.client_within(limit), bed.client());
+    let held = other.mutex("typed").lock().await.unwrap();
+    let mutex = client.mutex("typed").wait(wait);
+    let busy = mutex.try_lock().await;
+    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
+    assert_eq!(times_out_after(mutex.lock()).await, wait);
+
+    let ours = client.mutex("ours").lease(Lease::fixed(secs(2))).lock().await.unwrap();
+    let doomed = client.mutex("doomed").lock().await.unwrap();
+    let forced = client.mutex("forced").lock().await.unwrap();
+    assert_eq!(other.force_unlock("forced").await, Ok(true));
+    assert_eq!(forced.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+
+    client.link.partition();
+    assert_eq!(unreachable_after(mutex.lock()).await, wait);
+    assert_eq!(unreachable_after(mutex.try_lock()).await, limit);
+    assert_eq!(unreachable_after(client.inspect("typed")).await, limit);
+    assert_eq!(unreachable_after(client.force_unlock("typed")).await, limit);
+    let (left, expired) = (ours.remaining(), Err(Error::Lost(LossReason::DeadlinePassed)));
+    let (extended, took) = timed(ours.extend(secs(3))).await;
+    // The call gives up early if its next request would come after the deadline.
+    let has_given_up = took < left && extended.as_ref().is_err_and(Error::is_unreachable);
+    assert!(has_given_up || (&extended, took) == (&expired, left), "{extended:?}");
+    assert_eq!(ours.lost().await, LossReason::DeadlinePassed);
+    assert_eq!(ours.unlock().await.map(drop), expired);
+    // The release would retry for the 30 s lease. Dropping the call moves it to the background.
+    assert!(timeout(ms(300), doomed.unlock()).await.is_err());
+    client.link.heal();
+    sleep(secs(2)).await;
+    assert!(!bed.server().exists("doomed"));
+    held.unlock().await.unwrap();
+    assert_eq!(mutex.lock().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+}
+
+/// No renewal is answered, so the hold is lost at its deadline. The late replies do not revive it.
+#[test(paused, model = LAYOUTS)]
+async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (client, other, asked) = (bed.client(), bed.client(), Instant::now());
+    let mutex = client.mutex("paused").lease(Lease::renewed(ms(900)));
+    let guard = mutex.lock().await.unwrap();
+    let deadline = Instant::now() + guard.remaining();
+    bed.network.freeze(0);
+    sleep_until(asked + ms(300)).await;
+    assert_eq!(guard.state(), HoldState::Held);
+    sleep_until(deadline - ms(1)).await;
+    assert_eq!(guard.state(), HoldState::Doubtful);
+    let reason = guard.lost().await;
+    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_eq!(Instant::now(), deadline);
+    assert!(client.link.count(&renewals("paused")) > 0);
+
+    let waiting = locking(&other.mutex("paused"));
+    sleep(secs(1)).await;
+    let thawed = Instant::now();
+    bed.network.thaw(0);
+    let (next, at) = soon("the lock after the pause", waiting).await.unwrap().unwrap();
+    assert_eq!(at - thawed, ms(1));
+    assert!(next.token() > guard.token());
+    bed.network.settled().await;
+    assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
+    assert_eq!(guard.unlock().await, Err(Error::Lost(reason)));
+    client.close().await;
+    assert_eq!(next.state(), HoldState::Held);
+    assert_eq!(next.unlock().await, Ok(Unlocked::Freed), "the clean-up left it alone");
+    bed.nothing_left().await;
+    bed.network.clear_log();
+    sleep(secs(60)).await;
+    assert_eq!(bed.network.count(&Matcher::requests()), 0);
+}

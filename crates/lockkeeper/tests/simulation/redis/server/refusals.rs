@@ -1,0 +1,105 @@
+//! Error replies from the server. A lasting one is reported at once, and a passing one is waited for.
+
+use std::fmt::Debug;
+
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Effect, Error, HoldState, Layout, Lease, Refusal, Unlocked};
+use tokio::time::sleep;
+
+use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, spawn, timed};
+
+const PASSING: [Refusal; 4] = [
+    Refusal::ReadOnly,
+    Refusal::NotReady,
+    Refusal::Durability,
+    Refusal::TooManyClients,
+];
+
+#[track_caller]
+fn assert_refused<T: Debug>(outcome: Result<T, Error>, expected: Refusal) {
+    let error = outcome.unwrap_err();
+    assert!(
+        matches!(error, Error::Refused { refusal, effect: Effect::None, .. } if refusal == expected),
+        "{error:?}"
+    );
+    assert!(!error.is_contention() && !error.is_unreachable(), "{error:?}");
+}
+
+#[test(paused, model = [Refusal::OutOfMemory, Refusal::Permission, Refusal::ScriptMissing])]
+async fn a_lasting_refusal_is_reported_at_once_and_never_repeated(refusal: Refusal) {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let held = client
+        .mutex("held")
+        .lease(Lease::renewed(ms(900)))
+        .lock()
+        .await
+        .unwrap();
+    let refusing = client.link.on(acquires("denied")).refuse(refusal);
+    let mutex = client.mutex("denied").wait(secs(5));
+    for (outcome, took) in [timed(mutex.try_lock()).await, timed(mutex.lock()).await] {
+        assert_refused(outcome, refusal);
+        assert_eq!(took, ROUND_TRIP);
+    }
+    sleep(ms(1_600)).await;
+    assert_eq!(client.traffic("denied"), [2, 0, 0]);
+    assert_eq!((held.state(), client.traffic("held")), (HoldState::Held, [1, 5, 0]));
+    refusing.remove();
+    drop(mutex.try_lock().await.unwrap());
+}
+
+/// Calls retry until the refusals end, and report them if they time out first.
+#[test(paused, model = PASSING)]
+async fn a_passing_refusal_is_waited_for(refusal: Refusal) {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let held = client.mutex("held").lock().await.unwrap();
+    let refusing = client.link.on(Matcher::requests()).refuse(refusal);
+    let (outcome, took) = timed(client.mutex("short").wait(ms(400)).lock()).await;
+    assert_refused(outcome, refusal);
+    assert_eq!(took, ms(400));
+    let [attempts, ..] = client.traffic("short");
+    // Missing replicas end an attempt at once. Other refusals are also retried within it.
+    let most = if refusal == Refusal::Durability { 11 } else { 16 };
+    assert!((3..=most).contains(&attempts), "no storm, but {attempts}");
+
+    let waiting = locking(&client.mutex("patient"));
+    let extending = spawn(async move { held.extend(secs(40)).await.map(|()| held) });
+    sleep(secs(3)).await;
+    assert!(!waiting.is_finished() && !extending.is_finished());
+    refusing.remove();
+    let (both, took) = timed(async { (extending.await, waiting.await) }).await;
+    assert!(took <= secs(1) + ROUND_TRIP, "the longest pause, but {took:?}");
+    let (held, (guard, _)) = (both.0.unwrap().unwrap(), both.1.unwrap().unwrap());
+    assert!(held.remaining() > secs(38));
+    assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    bed.nothing_left().await;
+}
+
+/// A replica needs seconds to return, which is longer than a try lasts.
+#[test(paused)]
+async fn a_try_reports_missing_replicas_at_once() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    client.link.on(Matcher::requests()).refuse(Refusal::Durability);
+    let (outcome, took) = timed(client.mutex("tried").try_lock()).await;
+    assert_refused(outcome, Refusal::Durability);
+    assert_eq!((took, client.traffic("tried")), (ROUND_TRIP, [1, 0, 0]));
+}
+
+/// A release that the server refuses has not happened. It is repeated, so the lock is free long before its lease ends.
+#[test(paused, model = PASSING)]
+async fn a_release_that_was_refused_is_repeated(refusal: Refusal) {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let lock = async |name| {
+        client.link.on(releases(name)).times(2).refuse(refusal);
+        client.mutex(name).lease(Lease::fixed(secs(60))).lock().await.unwrap()
+    };
+    drop(lock("dropped").await);
+    assert_eq!(lock("unlocked").await.unlock().await, Ok(Unlocked::Freed));
+    sleep(ms(100)).await;
+    bed.nothing_left().await;
+    assert_eq!(["dropped", "unlocked"].map(|name| client.traffic(name)), [[1, 0, 3]; 2]);
+}

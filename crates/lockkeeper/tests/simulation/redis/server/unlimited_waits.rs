@@ -1,0 +1,71 @@
+//! A call without a wait limit reports a silent server after the configured time, at every stage of its wait.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Matcher, ModelOptions};
+use lockkeeper::{Keeper, Layout, Lease};
+use tokio::time::sleep;
+
+use super::unreachable_after;
+use crate::fixture::{Bed, Client, locking, ms, secs};
+
+const PATIENCE: Duration = secs(2);
+const LIMIT: Duration = ms(500);
+
+fn impatient_client(bed: &Bed) -> Client {
+    let options = ModelOptions {
+        response_limit: LIMIT,
+        ..ModelOptions::default()
+    };
+    bed.client_with(Keeper::builder().unreachable_after(PATIENCE), options)
+}
+
+/// The queue waits for an earlier release that gets no reply, but not for the whole lease.
+#[test(paused)]
+async fn behind_a_release_that_is_never_answered() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = impatient_client(&bed);
+    let mutex = client.mutex("seat").lease(Lease::fixed(secs(60)));
+    let guard = mutex.lock().await.unwrap();
+    client.link.partition();
+    drop(guard);
+    assert_eq!(unreachable_after(mutex.lock()).await, PATIENCE);
+}
+
+#[test(paused)]
+async fn at_a_lock_that_nobody_asked_for_before() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = impatient_client(&bed);
+    client.link.partition();
+    let mutex = client.mutex("seat").lease(Lease::renewed(secs(6)));
+    assert_eq!(unreachable_after(mutex.lock()).await, PATIENCE);
+}
+
+/// An outage that an earlier caller saw must not fail a later caller.
+#[test(paused)]
+async fn long_after_an_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = impatient_client(&bed);
+    let mutex = client.mutex("seat").lease(Lease::renewed(secs(3)));
+    client.link.partition();
+    assert_eq!(unreachable_after(mutex.clone().wait(ms(1_500)).lock()).await, ms(1_500));
+    client.link.heal();
+    sleep(PATIENCE).await;
+    client.link.partition();
+    assert_eq!(unreachable_after(mutex.lock()).await, PATIENCE);
+}
+
+/// While the queue waits for its subscription, `try_lock` must not return a stale "busy".
+#[test(paused)]
+async fn a_try_asks_while_a_subscription_hangs() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, other) = (impatient_client(&bed), bed.client());
+    let _held = other.mutex("seat").lock().await.unwrap();
+    let hanging = client.link.on(Matcher::kind(CallKind::Subscribe)).black_hole();
+    let _waiting = locking(&client.mutex("seat"));
+    hanging.fired().await;
+    client.link.partition();
+    // The queue reuses its last refusal for 100 ms.
+    sleep(ms(101)).await;
+    assert_eq!(unreachable_after(client.mutex("seat").try_lock()).await, LIMIT);
+}

@@ -1,0 +1,65 @@
+//! An acquire that gets no reply, while other requests of its keeper do, waits in a backlog. That is no outage.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
+use lockkeeper::{Error, Unlocked};
+use tokio::time::{Instant, sleep_until};
+
+use super::{Site, commits};
+use crate::fixture::{secs, timed};
+
+/// Locks a mutex whose requests are held back for 40 s. The keeper uses another lock at each of the seconds `progress`.
+///
+/// Returns the outcome, and when the wait ended. A request has 2 s, and a server is unreachable after 10 s.
+async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> (Result<Unlocked, Error>, Duration) {
+    let site = Site::on(flavour);
+    let process = site.process_for(secs(600)).await;
+    let (began, mutex) = (Instant::now(), process.mutex("last"));
+    let mutex = wait.into_iter().fold(mutex, lockkeeper::Mutex::wait);
+    let held_back = process.link.on(commits("last")).hold_requests();
+    let others = async {
+        for second in progress {
+            sleep_until(began + secs(*second)).await;
+            process.mutex("other").lock().await.unwrap().unlock().await.unwrap();
+        }
+        sleep_until(began + secs(40)).await;
+        held_back.release();
+    };
+    let (outcome, ()) = tokio::join!(timed(async { mutex.lock().await?.unlock().await }), others);
+    outcome
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_wait_without_a_limit_outlasts_a_backlog(flavour: Flavour) {
+    let (ended, took) = outcome(flavour, None, &[1, 9, 17, 25, 33]).await;
+    assert_eq!((ended, took.as_secs()), (Ok(Unlocked::Freed), 40));
+}
+
+/// The request that was under way at the last progress ends with the next even second.
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn an_outage_counts_from_the_last_backlog(flavour: Flavour) {
+    for (progress, expected) in [(&[][..], 10), (&[1], 12), (&[3], 14), (&[1, 5], 16)] {
+        let (ended, took) = outcome(flavour, None, progress).await;
+        assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
+        assert_eq!(took.as_secs(), expected, "{progress:?}");
+    }
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn an_early_backlog_hides_no_later_silence(flavour: Flavour) {
+    for wait in [secs(6), secs(9)] {
+        let (ended, took) = outcome(flavour, Some(wait), &[1]).await;
+        assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
+        assert_eq!(took, wait);
+    }
+}
+
+#[test(paused, model = [Etcd, ZooKeeper, Postgres])]
+async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
+    for (wait, progress) in [(secs(6), &[5][..]), (secs(6), &[1, 3, 5]), (secs(4), &[3])] {
+        let (ended, took) = outcome(flavour, Some(wait), progress).await;
+        assert!(matches!(ended, Err(Error::TimedOut { .. })), "{progress:?}: {ended:?}");
+        assert_eq!(took, wait);
+    }
+}
