@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Polling};
 
-use crate::fixture::{soon, spawn};
+use crate::fixture::{HOUR, soon, spawn};
 
-const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(50);
 
 #[test(paused)]

@@ -7,9 +7,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
 use super::PATIENCE;
-use crate::fixture::{LASTING, SessionStore, Site, spawn};
-
-const HOUR: Duration = Duration::from_secs(3_600);
+use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
 
 #[test(multi_thread, timed = SessionStore::ALL)]
 async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {

@@ -3,8 +3,8 @@
 use std::time::UNIX_EPOCH;
 
 use super::*;
+use crate::fixture::HOUR;
 
-const HOUR: Duration = Duration::from_secs(3_600);
 const SKEW_ALLOWANCE: Duration = Duration::from_secs(2);
 
 /// The wall clock, in the whole milliseconds that a cooldown stores.

@@ -17,9 +17,7 @@ use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Refusal};
 use lockkeeper_testkit::{SqlClient, wait_until, with_parameters};
 
 use super::{PATIENCE, enqueue};
-use crate::fixture::{SessionStore, Site};
-
-const HOUR: Duration = Duration::from_secs(3_600);
+use crate::fixture::{HOUR, SessionStore, Site};
 
 async fn site() -> Site {
     Site::on(SessionStore::Postgres).await
