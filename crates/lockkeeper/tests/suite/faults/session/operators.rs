@@ -26,14 +26,17 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     let reader = keeper.rwlock("read").lease(lease).read().await.unwrap();
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();
-    for (name, hold) in [
+    let holds = [
         ("watched", watched.handle()),
         ("fixed", fixed.handle()),
         ("m2", multi.handle()),
         ("read", reader.handle()),
         ("permit", permit.handle()),
-    ] {
+    ];
+    for (name, _) in &holds {
         assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
+    }
+    for (name, hold) in holds {
         let lost = timeout(PATIENCE, hold.lost()).await;
         assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
     }
