@@ -69,8 +69,13 @@ fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
 
 /// Applies an operation to a barrier that does not exist. A new record is stored first, to number its round.
 fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
-    let had_seat = draft.waiters.seats.remove(&operation.idempotency_key).is_some();
-    Ok(Some(match action_of(operation)? {
+    let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
+    let seats = &mut draft.waiters.seats;
+    // An arrival in doubt keeps its seat, because it needs a record in which to store the break.
+    let is_in_doubt = seats.get(participant).is_some_and(|local| local.entry.is_none());
+    let must_break = is_in_doubt && action != BarrierAction::Leave;
+    let had_seat = !must_break && seats.remove(participant).is_some();
+    Ok(Some(match action {
         BarrierAction::Arrive { parties, .. } | BarrierAction::Reset { parties } if !had_seat => {
             let mut record = RecordFields::new(ObjectKind::Barrier);
             record.set("parties", parties);
@@ -133,13 +138,7 @@ impl CurrentRound {
             (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
             (BarrierAction::Leave, None) => ParticipantState::Left,
             (_, None) => ParticipantState::Broken,
-            // The others must not wait for a participant that is told of a break.
-            (_, Some(LocalSeat { seat, entry: None, .. })) => {
-                if self.barrier.end_of(*seat).is_none() {
-                    self.break_round();
-                }
-                ParticipantState::Broken
-            }
+            (_, Some(LocalSeat { seat, entry: None, .. })) => self.end_doubt(action, *seat),
             (_, Some(local)) => self.proceed(draft, action, participant, local.seat),
         };
         if has_ended(state) {
@@ -196,6 +195,18 @@ impl CurrentRound {
             _ if is_acting => ParticipantState::Acting(seat),
             _ => ParticipantState::Waiting { seat, time_left: None },
         })
+    }
+
+    /// Ends a participant whose arrival may or may not have been stored.
+    ///
+    /// The others must not wait for a participant that is told of a break. So it also breaks a later round, if its own
+    /// has opened or is unknown. One that leaves breaks only its own.
+    fn end_doubt(&mut self, action: BarrierAction, seat: BarrierSeat) -> ParticipantState {
+        let has_broken = self.barrier.broken || self.barrier.broken_rounds.contains(&seat.round);
+        if !has_broken && (seat.round == self.barrier.round || action != BarrierAction::Leave) {
+            self.break_round();
+        }
+        ParticipantState::Broken
     }
 
     fn break_round(&mut self) {

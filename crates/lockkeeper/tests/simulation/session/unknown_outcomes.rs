@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::site::Process;
 use super::{Site, commits};
-use crate::fixture::timed;
+use crate::fixture::{ROUND_TRIP, ms, spawn, timed};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const PARTITION: Duration = Duration::from_secs(5);
@@ -61,4 +61,71 @@ async fn an_arrival_is_repeated_if_its_lost_write_only_created_the_barrier(flavo
     let site = Site::on(flavour);
     let barrier = cut_off_at_its_write(&site, "start").await.barrier("start", 1);
     assert!(barrier.wait().await.unwrap().is_leader());
+}
+
+/// A barrier without participants ends with the session of its last user, and here the doubtful round with it.
+#[test(paused, model = Flavour::ALL)]
+async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flavour: Flavour) {
+    for other_is_later_by in [Duration::ZERO, RECOVERY * 2] {
+        let site = Site::on(flavour);
+        let (first, other) = (site.process_for(SESSION_TIMEOUT).await, site.process().await);
+        let arrival = first.link.on(commits("start")).nth(2);
+        arrival.inject(Fault::Partition(PARTITION));
+        let first = spawn(async move { first.barrier("start", 2).wait().await });
+        sleep(PARTITION - ms(500)).await;
+        assert_eq!(site.model.record("start"), None);
+        sleep(other_is_later_by).await;
+        let other = timeout(RECOVERY * 2, other.barrier("start", 2).wait()).await;
+        let first = first.await.unwrap();
+        assert!(matches!(first, Err(Error::BarrierBroken { .. })), "{first:?}");
+        assert!(matches!(other, Ok(Err(Error::BarrierBroken { .. }))), "{other:?}");
+    }
+}
+
+/// The record does not say who opened a round, so the last participant cannot claim its seat.
+#[test(paused, model = Flavour::ALL)]
+async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_has_left(flavour: Flavour) {
+    for has_left in [false, true] {
+        let site = Site::on(flavour);
+        let (early, last) = (site.process().await, site.process_for(SESSION_TIMEOUT).await);
+        let (early, barrier) = (early.barrier("start", 2), last.barrier("start", 2));
+        let early = spawn(async move {
+            early.wait().await.unwrap();
+            timeout(PARTITION + RECOVERY, early.wait()).await
+        });
+        sleep(Duration::from_secs(1)).await;
+        let arrival = last.link.on(commits("start")).nth(1).lose_replies();
+        let waiting = spawn(async move { barrier.wait().await });
+        arrival.fired().await;
+        sleep(ROUND_TRIP).await;
+        last.link.partition_for(PARTITION);
+        if has_left {
+            waiting.abort();
+            assert!(early.await.unwrap().is_err(), "the next round has ended");
+        } else {
+            let (last, early) = (waiting.await.unwrap(), early.await.unwrap());
+            assert!(matches!(last, Err(Error::BarrierBroken { .. })), "{last:?}");
+            assert!(matches!(early, Ok(Err(Error::BarrierBroken { .. }))), "{early:?}");
+        }
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let barrier = site.process().await.barrier("start", 3);
+    let late = cut_off_at_its_write(&site, "start").await.barrier("start", 3);
+    let (_, late, ()) = tokio::join!(
+        barrier.wait(),
+        async {
+            sleep(Duration::from_secs(1)).await;
+            late.wait().await
+        },
+        async {
+            sleep(Duration::from_secs(2)).await;
+            barrier.reset().await.unwrap();
+        }
+    );
+    assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
+    assert_eq!(barrier.is_broken().await, Ok(false));
 }
