@@ -165,6 +165,8 @@ pub(crate) struct Answer<R = Reply> {
     pub(crate) stamp: u64,
     /// For a release: how long an [unanswered](Release::unanswered) request may still run. `None` if none can.
     pub(crate) open_for: Option<Duration>,
+    /// For a release: whether the object is available even if a slow server still has or gets a record of the owner.
+    pub(crate) outvotes_leftovers: bool,
 }
 
 impl Answer {
@@ -174,6 +176,7 @@ impl Answer {
             sent,
             stamp,
             open_for: None,
+            outvotes_leftovers: false,
         }
     }
 
@@ -184,6 +187,7 @@ impl Answer {
             sent: self.sent,
             stamp: self.stamp,
             open_for: self.open_for,
+            outvotes_leftovers: self.outvotes_leftovers,
         })
     }
 }

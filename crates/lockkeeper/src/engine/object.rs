@@ -227,8 +227,6 @@ pub(crate) struct Support {
     ///
     /// That is impossible if a grant needs a confirmation beyond the server that made it.
     pub(crate) hands_off_remotely: bool,
-    /// Whether an answered release frees the object, even if a slow server still has or gets a record of the hold.
-    pub(crate) outvotes_leftovers: bool,
     /// Holds of one group are renewed in one step. Separate steps keep a slow shard from delaying the others.
     pub(crate) renewal_group: u16,
 }
@@ -240,7 +238,6 @@ impl Support {
             refusal: None,
             server_queue: spec.server_queue,
             hands_off_remotely: true,
-            outvotes_leftovers: false,
             renewal_group: 0,
         }
     }

@@ -47,11 +47,11 @@ struct ReleaseEvents {
 }
 
 impl InFlightReleases {
-    /// Registers a release until the returned value is dropped. Without a target, it only counts as backlog.
-    pub(super) fn begin(self: &Arc<Self>, target: Option<&Arc<Target>>, now: Moment) -> PendingRelease {
+    /// Registers a release until the returned value is dropped.
+    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, now: Moment) -> PendingRelease {
         let (serial, events) = (self.next_serial.fetch_add(1, Ordering::AcqRel), Arc::default());
         let mut releases = lock(&self.releases);
-        for part in target.into_iter().flat_map(|target| target.parts()) {
+        for part in target.parts() {
             releases.insert((part.name.clone(), serial), Arc::clone(&events));
         }
         if self.count.fetch_add(1, Ordering::AcqRel) == 0 {
@@ -59,7 +59,7 @@ impl InFlightReleases {
         }
         PendingRelease {
             all: Arc::clone(self),
-            target: target.cloned(),
+            target: Arc::clone(target),
             serial,
             events,
         }
@@ -100,7 +100,7 @@ impl InFlightReleases {
 /// One of the [`InFlightReleases`]. Dropping it ends the release.
 pub(super) struct PendingRelease {
     all: Arc<InFlightReleases>,
-    target: Option<Arc<Target>>,
+    target: Arc<Target>,
     serial: u64,
     events: Arc<ReleaseEvents>,
 }
@@ -115,7 +115,7 @@ impl PendingRelease {
 impl Drop for PendingRelease {
     fn drop(&mut self) {
         let mut releases = lock(&self.all.releases);
-        for part in self.target.iter().flat_map(|target| target.parts()) {
+        for part in self.target.parts() {
             releases.remove(&(part.name.clone(), self.serial));
         }
         drop(releases);

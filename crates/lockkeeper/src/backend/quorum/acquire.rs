@@ -153,7 +153,9 @@ pub(super) async fn acquire_on_node(
     (step.yields, step.polls_for) = (false, 0);
     step.requests = Arc::clone(&state.nodes[node].requests);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
-    if !matches!(answer.reply, Acquired::Busy(_)) {
+    if matches!(answer.reply, Acquired::Busy(_)) {
+        state.nodes[node].note_refused();
+    } else {
         state.nodes[node].note_held(answer.stamp);
     }
     Ok(answer.reply)

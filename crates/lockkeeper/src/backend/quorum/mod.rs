@@ -185,7 +185,7 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
         quorum,
         lane,
     };
-    let mut open_for = None;
+    let (mut open_for, mut outvotes_leftovers) = (None, false);
     let reply = match step {
         Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
         Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
@@ -193,6 +193,8 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
             let (released, is_final) = release::release(&call, &step).await?;
             // Each node has its own clock, so it is unknown how long a request may still run.
             open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
+            let state = call.quorum.owners.get(&step.owner);
+            outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
             Reply::Released(released)
         }
         Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
@@ -201,6 +203,7 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
     };
     Ok(Answer {
         open_for,
+        outvotes_leftovers,
         ..Answer::new(reply, call.sent, 0)
     })
 }
@@ -294,7 +297,6 @@ impl Engine for QuorumEngine {
         Support {
             refusal: refusal(target.spec.kind),
             hands_off_remotely: false,
-            outvotes_leftovers: true,
             ..Support::of(target.spec)
         }
     }

@@ -40,6 +40,7 @@ pub(super) struct NodeState {
     /// The last time at which the node ran a release.
     released_at: AtomicU64,
     freed: AtomicBool,
+    has_refused: AtomicBool,
     /// Unfinished acquire requests. Unlike `requests`, this includes those that still wait for a connection.
     acquiring: AtomicU32,
     /// Unfinished release requests.
@@ -53,6 +54,7 @@ impl OwnerState {
             held_at: AtomicU64::new(0),
             released_at: AtomicU64::new(0),
             freed: AtomicBool::new(false),
+            has_refused: AtomicBool::new(false),
             acquiring: AtomicU32::new(0),
             releasing: AtomicU32::new(0),
         };
@@ -87,6 +89,15 @@ impl OwnerState {
         self.nodes.iter().all(NodeState::is_clean)
     }
 
+    /// How many nodes have shown by a reply that they have no record of the owner. A dead node is clean without one.
+    pub(super) fn vacated_nodes(&self) -> usize {
+        let has_vacated = |node: &&NodeState| {
+            node.released_at.load(Ordering::Acquire) > 0
+                || (node.has_refused.load(Ordering::Acquire) && node.is_clean())
+        };
+        self.nodes.iter().filter(has_vacated).count()
+    }
+
     /// Stops all acquire requests of this owner id that have not been sent yet.
     ///
     /// A request that starts at the same time either sees this, or keeps its node from being clean.
@@ -115,6 +126,10 @@ impl OwnerState {
 impl NodeState {
     pub(super) fn note_held(&self, server_time: u64) {
         self.held_at.fetch_max(server_time, Ordering::AcqRel);
+    }
+
+    pub(super) fn note_refused(&self) {
+        self.has_refused.store(true, Ordering::Release);
     }
 
     pub(super) fn note_released(&self, freed: bool, server_time: u64) {

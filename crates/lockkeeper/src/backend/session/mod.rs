@@ -372,7 +372,6 @@ impl Engine for SessionEngine {
             refusal,
             server_queue: ServerQueue::Session,
             hands_off_remotely: false,
-            outvotes_leftovers: false,
             renewal_group: 0,
         }
     }

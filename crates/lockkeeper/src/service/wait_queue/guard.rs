@@ -124,7 +124,7 @@ impl WaitQueue {
     /// If the request fails or the future is dropped, a revocation takes over.
     async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
         let core = &self.core;
-        let in_flight = core.releases.begin(Some(&self.target), core.clock_now());
+        let in_flight = core.releases.begin(&self.target, core.clock_now());
         let cancelled = OnDrop::new(|| self.release_in_background(hold));
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
@@ -135,7 +135,7 @@ impl WaitQueue {
             Ok(answer) => {
                 self.released(Some(answer.reply));
                 if answer.open_for.is_some() {
-                    self.revoke_released(hold);
+                    self.revoke_released(hold, &answer);
                 }
                 answer.reply
             }

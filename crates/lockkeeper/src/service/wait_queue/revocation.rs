@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
-use crate::engine::{Cause, InFlightRequests, Lane, Release, Released, StepError};
+use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
@@ -42,10 +42,10 @@ impl WaitQueue {
     }
 
     /// Revokes the owner id of a hold whose release was answered, but is not final.
-    pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold) {
+    pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold);
         // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
-        revocation.delays_attempts = !self.target.support.outvotes_leftovers;
+        revocation.only_repeats = answer.outvotes_leftovers;
         revocation.start();
     }
 
@@ -77,8 +77,8 @@ pub(super) struct Revocation {
     is_of_hold: bool,
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
-    /// Whether direct attempts on the name wait for the first request.
-    delays_attempts: bool,
+    /// Whether the object is available already. No attempt and no other release must then wait for this one.
+    only_repeats: bool,
     /// Whether the queue is waiting for the first reply.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
@@ -94,7 +94,7 @@ impl Revocation {
             expires: queue.core.latest_expiry(lease_ms),
             is_of_hold: false,
             may_have_released: false,
-            delays_attempts: true,
+            only_repeats: false,
             queue_waits: false,
             caller: None,
         }
@@ -129,8 +129,7 @@ impl Revocation {
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
-        let delayed = self.delays_attempts.then_some(&self.release.target);
-        let first = core.releases.begin(delayed, core.clock_now());
+        let first = (!self.only_repeats).then(|| core.releases.begin(&self.release.target, core.clock_now()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let window = if self.is_of_hold {
@@ -139,22 +138,33 @@ impl Revocation {
                 &core.attempt_clean_up
             };
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-            let mut next = window
-                .run(&core, first.awaited(), || self.send(&mut backoff).boxed())
-                .await;
+            let mut next = Some(core.clock_now());
+            if let Some(first) = &first {
+                next = window
+                    .run(&core, first.awaited(), || self.send(&mut backoff).boxed())
+                    .await;
+            }
             // Direct attempts wait only for the first request, whether or not it is answered.
             drop(first);
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
                 next = core
                     .repeated_clean_up
-                    .run(&core, pending(), || self.send(&mut backoff).boxed())
+                    .run(&core, pending(), || self.repeat(&mut backoff).boxed())
                     .await;
             }
             self.report(None);
             drop(running);
         });
         core.executor.spawn_short(task);
+    }
+
+    /// Sends the release again, unless the key has expired meanwhile. So the queue for a silent server stays bounded.
+    async fn repeat(&mut self, backoff: &mut Backoff) -> Option<Moment> {
+        if self.queue.core.clock_now() >= self.expires {
+            return None;
+        }
+        self.send(backoff).await
     }
 
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.

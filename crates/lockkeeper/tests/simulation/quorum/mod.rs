@@ -3,6 +3,7 @@
 mod absent;
 mod contention;
 mod each_request;
+mod leftovers;
 mod majority;
 mod minority;
 mod renewal;

@@ -1,0 +1,57 @@
+//! The records that an answered release may have left on some nodes.
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Lease, Unlocked};
+use tokio::time::sleep;
+
+use super::{Nodes, QUORUMS, THREE, on};
+use crate::fixture::{Client, ROUND_TRIP, ms, releases, secs};
+
+/// Locks and unlocks 1,200 times, several times more than a keeper cleans up at once.
+async fn take_many_turns(client: &Client, lease: Lease) {
+    let turns = async |name| {
+        let mutex = client.mutex(&format!("busy:{name}")).lease(lease);
+        for _ in 0..12 {
+            assert_eq!(mutex.lock().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+        }
+    };
+    join_all((0..100).map(turns)).await;
+}
+
+#[test(paused, model = QUORUMS)]
+async fn an_attempt_waits_for_a_leftover_that_it_cannot_outvote(nodes: Nodes) {
+    let bed = nodes.bed();
+    nodes.minority().for_each(|node| bed.network.stop(node));
+    let mutex = bed.client().mutex("a");
+    let guard = mutex.lock().await.unwrap();
+    bed.network.on(releases("a").on_node(nodes.0 - 1)).nth(1).black_hole();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Ended));
+    assert_eq!(mutex.try_lock().await.map(drop), Ok(()));
+}
+
+#[test(paused)]
+async fn leftovers_on_a_silent_node_do_not_delay_the_release_of_a_dropped_guard() {
+    let bed = THREE.bed();
+    bed.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
+    let client = bed.client();
+    let guard = client.mutex("a").lock().await.unwrap();
+    take_many_turns(&client, Lease::default()).await;
+    drop(guard);
+    sleep(ROUND_TRIP).await;
+    assert_eq!(bed.count("a"), 0);
+}
+
+/// Otherwise the clean-up would fall ever further behind, for as long as the node is silent.
+#[test(paused)]
+async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
+    let bed = THREE.bed();
+    bed.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
+    let (response_limit, lease) = (ms(500), ms(500));
+    let client = bed.client_within(response_limit);
+    take_many_turns(&client, Lease::fixed(lease)).await;
+    sleep(response_limit + lease + ms(100)).await;
+    bed.network.clear_log();
+    sleep(secs(1)).await;
+    assert_eq!(client.link.count(&Matcher::kind(CallKind::Release)), 0);
+}
