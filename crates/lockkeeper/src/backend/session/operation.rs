@@ -339,8 +339,13 @@ impl RecordWriter {
 
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
-        let unneeded = self.unneeded_entries();
-        let entries = snapshot.entries.iter().filter(|entry| unneeded.contains(&entry.owner));
+        let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
+        // A crash or a restore can bring back an entry that this task has forgotten. No other task would remove it.
+        let is_revived = |entry: &Entry| {
+            let is_own = entry.role == Role::Participant && session.has_added(entry);
+            is_own && !needed.contains(&entry.owner) && snapshot.check_kind(self.kind).is_ok()
+        };
+        let entries = (snapshot.entries.iter()).filter(|entry| unneeded.contains(&entry.owner) || is_revived(entry));
         let entries: Vec<_> = entries.cloned().collect();
         if !entries.is_empty() {
             session.remove(&entries).await?;

@@ -1,9 +1,9 @@
-//! A write to a record whose reply is lost together with its session. The random simulation found these cases.
+//! Writes to a record that are lost with their session, or undone. The random simulation found these cases.
 
 use std::time::Duration;
 
-use lockkeeper::simulation::{Fault, Flavour};
-use lockkeeper::{Effect, Error};
+use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher};
+use lockkeeper::{Effect, Error, LatchEnd};
 use tokio::time::{sleep, timeout};
 
 use super::site::Process;
@@ -128,4 +128,35 @@ async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavo
     );
     assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
     assert_eq!(barrier.is_broken().await, Ok(false));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = site.process_for(SESSION_TIMEOUT).await;
+    let latch = process.latch("gate");
+    latch.try_set_count(1).await.unwrap();
+    let removal = process
+        .link
+        .on(Matcher::kind(CallKind::Remove).named("gate"))
+        .hold_requests();
+    let opening = async {
+        sleep(Duration::from_secs(1)).await;
+        latch.count_down().await
+    };
+    let backing_up = async {
+        removal.fired().await;
+        let backup = site.model.back_up();
+        removal.release();
+        backup
+    };
+    let (end, count, backup) = tokio::join!(latch.wait(), opening, backing_up);
+    assert_eq!((end, count), (Ok(LatchEnd::Open), Ok(0)));
+
+    site.model.restore(backup);
+    assert_eq!(site.roles("gate"), ["participant"]);
+    // The record that the entry keeps must not in turn keep the entry.
+    assert_eq!(latch.count().await, Ok(0));
+    sleep(SESSION_TIMEOUT * 2).await;
+    assert!(site.roles("gate").is_empty() && site.model.record("gate").is_none());
 }

@@ -11,8 +11,8 @@ use super::scenario::{LEASE, Object, PERMITS};
 use super::state::{Client, World};
 use super::stores::Servers;
 
-/// How long the server keeps what a crashed client had: a hold, then a place in a fair queue.
-const CRASH_EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5)).saturating_mul(2);
+/// How long the server keeps what no client looks after: a hold, then a place in a fair queue.
+const ORPHAN_EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5)).saturating_mul(2);
 
 pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     world.stop_faults();
@@ -20,14 +20,10 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     let clients = Vec::from_iter(clients.filter(|client| !client.link.is_crashed()));
     let (faults_end, expiry) = {
         let faults = world.faults();
-        let crash_expiry = if faults.has_crash { CRASH_EXPIRY } else { Duration::ZERO };
-        // A use-by is a time on the server's clock, so a step back can let a late request run.
-        let late_expiry = if faults.stepped_back.is_zero() {
-            Duration::ZERO
-        } else {
-            LEASE + faults.stepped_back
-        };
-        (faults.end, crash_expiry + late_expiry)
+        // No client can clean up after a crash, or after a copy of a request that the network has made. A use-by is a
+        // time on the server's clock, so a step back can also let a late request run.
+        let has_orphans = faults.has_crash || faults.has_late_copy || !faults.stepped_back.is_zero();
+        (faults.end, has_orphans.then(|| ORPHAN_EXPIRY + faults.stepped_back))
     };
     for Client { keeper, link } in &clients {
         let stats = keeper.stats();
@@ -41,7 +37,15 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
             close(world, &clients).await?;
             sleep(faults_end.saturating_sub(world.now())).await;
             world.network.settled().await;
-            sleep(expiry).await;
+            if let Some(expiry) = expiry {
+                sleep(expiry).await;
+                // In Redisson's layout, only the next caller removes expired waiters.
+                if world.scenario.object == Object::FairMutex
+                    && let Ok(guard) = world.observer.fair_mutex(NAMES[0]).try_lock().await
+                {
+                    guard.unlock().await.unwrap();
+                }
+            }
         }
         // Closing would end the sessions, and hide an entry that one of them has forgotten.
         Servers::Session(_) => {

@@ -26,6 +26,7 @@ mod planted;
 mod run;
 mod scenario;
 mod soak;
+mod stall;
 mod starvation;
 mod state;
 mod stores;
@@ -36,7 +37,7 @@ use lockkeeper::Error;
 use self::guard::Guard;
 use self::run::{run, run_with};
 use self::scenario::{Object, Scenario, Store};
-use self::soak::{Extent, first_seed, soak};
+use self::soak::{Extent, first_seed, soak, survive};
 use self::turn::Turn;
 
 fn subjects() -> impl Iterator<Item = (Store, Object)> {
@@ -68,6 +69,13 @@ fn a_seed_replays_a_run_exactly((store, extent): (Store, Extent)) {
         assert_eq!(difference, None, "{object:?} with LOCKKEEPER_SEED={seed}");
         assert_eq!(first.len(), second.len(), "{object:?} with LOCKKEEPER_SEED={seed}");
     }
+}
+
+/// These runs have each found a fault in the library. A change of the library may shift them, so each fault also has a
+/// scripted test.
+#[test(model = [(Store::Etcd, Object::Latch, 2), (Store::ZooKeeper, Object::Latch, 4), (Store::Postgres, Object::Latch, 2049)])]
+fn survives_a_seed_that_once_failed((store, object, seed): (Store, Object, u64)) {
+    survive(seed, || Scenario::random(store, object));
 }
 
 #[test(model = Store::ALL)]

@@ -149,6 +149,10 @@ impl Plan {
                 } else {
                     Mishap::of_the_network()
                 };
+                // No client knows of a late copy that the network has made, and no lease would return its permits.
+                if object == Object::CountingSemaphore && matches!(mishap, Mishap::Call(Fault::Repeat(_))) {
+                    mishap = Mishap::Call(Fault::Repeat(Duration::ZERO));
+                }
                 if mishap == Mishap::Call(Fault::Crash) {
                     match crashes_left.checked_sub(1) {
                         Some(left) => crashes_left = left,

@@ -58,6 +58,8 @@ pub(crate) struct FaultRecord {
     /// The same, without the requests that are still on their way.
     pub(crate) outages_end: Duration,
     pub(crate) has_crash: bool,
+    /// Whether a request ran again after its reply. Its client cannot know that.
+    pub(crate) has_late_copy: bool,
     /// By how much clocks have stepped back in all.
     pub(crate) stepped_back: Duration,
 }
@@ -82,6 +84,8 @@ pub(crate) struct World {
     faults: Arc<Mutex<FaultRecord>>,
     /// When the last long hold or stall ends.
     delayed_until: Cell<Duration>,
+    /// When the last stall ends.
+    stalled_until: Cell<Duration>,
     rounds: Cell<u32>,
 }
 
@@ -105,6 +109,7 @@ impl World {
             holds: Cell::new(0),
             longest_wait: Cell::default(),
             delayed_until: Cell::default(),
+            stalled_until: Cell::default(),
             rounds: Cell::new(0),
             scenario,
             network,
@@ -173,6 +178,7 @@ impl World {
             };
             (faults.struck, faults.last_struck) = (faults.struck + 1, Some(call.at));
             faults.has_crash |= mishap == Mishap::Call(Fault::Crash);
+            faults.has_late_copy |= matches!(mishap, Mishap::Call(Fault::Repeat(after)) if !after.is_zero());
             if let Mishap::ClockBack(step) = mishap {
                 faults.stepped_back += step;
             }
@@ -228,7 +234,9 @@ impl World {
     /// Checks that a fault explains the error of a call that began at `called`.
     pub(crate) fn explain(&self, called: Duration, error: &Error) -> Result<(), Finding> {
         let is_of_a_fault = error.is_retryable() || error.is_lost() || matches!(error, Error::OutcomeUnknown { .. });
-        if is_of_a_fault && !self.is_calm_since(called) {
+        // That expected failure has its own test.
+        let is_of_a_stall = error.is_unreachable() && called < self.stalled_until.get();
+        if is_of_a_stall || (is_of_a_fault && !self.is_calm_since(called)) {
             return Ok(());
         }
         Err((Violation::FailedWithoutFault, format!("called at {called:?}: {error}")))
@@ -239,6 +247,12 @@ impl World {
     /// Announces that a caller may block the others for this long, which does not count against their bound.
     pub(crate) fn delays_others(&self, time: Duration) {
         self.delayed_until.set(self.delayed_until.get().max(self.now() + time));
+    }
+
+    /// Announces that a caller's future is not polled for this long.
+    pub(crate) fn stalls(&self, time: Duration) {
+        self.delays_others(time);
+        self.stalled_until.set(self.stalled_until.get().max(self.now() + time));
     }
 
     /// Awaits a call, at most for the [`PROGRESS_BOUND`] after the last fault.
