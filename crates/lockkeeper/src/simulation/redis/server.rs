@@ -44,10 +44,12 @@ pub(super) struct ServerState {
     pub(super) epoch: Duration,
     /// How often the server was restarted, and when that last happened.
     pub(super) restarts: (u64, Option<Duration>),
-    /// The subscribers of each channel, by the number of their link.
-    pub(super) subscribers: BTreeMap<Arc<str>, BTreeMap<usize, (Arc<Subscriber>, Subscription)>>,
+    pub(super) subscribers: BTreeMap<Arc<str>, ChannelSubscribers>,
     pub(super) clients: Vec<Client>,
 }
+
+/// The subscribers of one channel, by the number of their link.
+type ChannelSubscribers = BTreeMap<usize, (Arc<Subscriber>, Subscription)>;
 
 /// A keeper, as the server knows it.
 pub(super) struct Client {

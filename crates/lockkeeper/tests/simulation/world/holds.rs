@@ -54,7 +54,7 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
         let (client, began) = (world.client(caller % clients), world.now());
         match client.until_crash(take_turn(&world, &client, &turn)).await {
             Some(Ok(true)) if number + 1 >= MIN_TURNS && turn.wait.is_patient() => {
-                served.borrow_mut()[caller] = Some(began)
+                served.borrow_mut()[caller] = Some(began);
             }
             Some(Ok(true)) => {}
             // A refusal may take no time.

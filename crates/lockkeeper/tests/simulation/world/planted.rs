@@ -172,7 +172,7 @@ impl Meddling {
             Self::TakesAPermit => (Object::CountingSemaphore, Violation::Miscounted, |keeper| {
                 async {
                     keeper.counting_semaphore(NAMES[0]).acquire(1).await.unwrap();
-                    std::future::pending().await
+                    std::future::pending::<()>().await;
                 }
                 .boxed_local()
             }),
@@ -187,7 +187,7 @@ impl Meddling {
             Self::Panics => (Object::Mutex, Violation::Panicked, |_| {
                 async {
                     drop(tokio::spawn(async { panic!("this panic is planted") }).await);
-                    std::future::pending().await
+                    std::future::pending::<()>().await;
                 }
                 .boxed_local()
             }),

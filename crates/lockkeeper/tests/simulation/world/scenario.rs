@@ -117,6 +117,8 @@ impl Object {
 /// A planted fault: something that a client does again and again, unknown to the checks.
 pub(crate) type Meddler = fn(&Keeper) -> LocalBoxFuture<'_, ()>;
 
+type Script = fn(usize, usize, usize) -> Option<Turn>;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
     pub(crate) store: Store,
@@ -127,7 +129,7 @@ pub(crate) struct Scenario {
     /// The turns of each caller, by its client, its number there, and the number of the turn.
     ///
     /// Without a script, turns are random. They go on until every caller has been served after the last fault.
-    pub(crate) script: Option<fn(usize, usize, usize) -> Option<Turn>>,
+    pub(crate) script: Option<Script>,
     /// The one-way latencies of the clients. The list repeats if it is too short.
     pub(crate) latencies: Vec<Duration>,
     /// The time of the hand-off budget, if it is not the default.

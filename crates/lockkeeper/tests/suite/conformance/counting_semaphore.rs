@@ -9,9 +9,9 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::time::sleep;
 
 use super::capability::Capability;
-use super::timing::{HOUR, times_out};
+use super::timing::times_out;
 use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
+use crate::fixture::{ALL_ROUNDS, HOUR, SOON, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
 

@@ -6,9 +6,9 @@ use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, O
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{HOUR, assert_just_expired};
+use super::timing::assert_just_expired;
 use super::{Stage, Stages};
-use crate::fixture::{SOON, ms, soon, spawn, until};
+use crate::fixture::{HOUR, SOON, ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS.needing(&[Capability::OtherObjects]);
 

@@ -8,9 +8,9 @@ use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
 use super::semaphore::{counts, with_permits};
-use super::timing::{HOUR, blocked, times_out};
+use super::timing::{blocked, times_out};
 use super::{GONE, Stage, Stages};
-use crate::fixture::{ms, soon};
+use crate::fixture::{HOUR, ms, soon};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 

@@ -9,9 +9,6 @@ use tokio::time::Instant;
 
 use crate::fixture::{ms, soon, spawn, until};
 
-/// A lease or a period that does not end during a case.
-pub(super) const HOUR: Duration = Duration::from_secs(3_600);
-
 /// A waiter retries this long after a key's TTL, because Redis keeps a key through its last millisecond.
 const EXPIRY_DELAY: Duration = ms(1);
 

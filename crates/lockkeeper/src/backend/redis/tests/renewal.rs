@@ -1,7 +1,5 @@
 //! Renewal in batches.
 
-use lockkeeper_testkit::wait_until;
-
 use super::*;
 use crate::engine::WRITER;
 

@@ -164,7 +164,7 @@ impl HeldBack<'_> {
     pub(super) async fn caught(&self) {
         match self {
             Self::Model(_, rule) => rule.fired().await,
-            Self::Real(relay) => drop(wait_until("a held message", PATIENCE, async || relay.held_bytes() > 0).await),
+            Self::Real(relay) => wait_until("a held message", PATIENCE, async || relay.held_bytes() > 0).await,
         }
     }
 
