@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::snapshot::{Role, Snapshot, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session};
@@ -88,11 +88,6 @@ impl fmt::Display for RecordFields {
         let fields = self.fields.iter().map(|(name, value)| format!("{name}={value}"));
         write!(f, "{} {}", self.kind, fields.collect::<Vec<_>>().join(", "))
     }
-}
-
-/// The time by this client's wall clock.
-pub(crate) fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// The remaining TTL of a name's record, if it has one.

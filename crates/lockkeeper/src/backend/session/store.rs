@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 
@@ -57,8 +57,13 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 
     /// The wall clock by which this client expires records. The simulation replaces it.
     fn unix_time(&self) -> Duration {
-        super::record::unix_time()
+        unix_time()
     }
+}
+
+/// The time by this client's wall clock.
+pub(crate) fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// A lease on etcd, a session on ZooKeeper, or a row on PostgreSQL. Its entries are removed when it ends.

@@ -42,7 +42,7 @@ fn the_library_reads_no_wall_clock() {
     let mut allowed = [
         // etcd reports no time, so the clients expire records, and a cooldown after an election. A user
         // of ZooKeeper who may only read is shown an estimate of a cooldown.
-        "backend/session/record.rs",
+        "backend/session/store.rs",
         // The embedded engine seeds its server time.
         "backend/embedded/mod.rs",
         // The doctor only reports the offset from the server's clock.

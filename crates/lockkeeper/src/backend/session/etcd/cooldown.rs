@@ -10,9 +10,9 @@ use super::client::EtcdClient;
 use super::keys::{self, StoredCooldown};
 use super::lease::{grant, revoke};
 use super::messages::{Compare, RequestOp, TxnRequest};
-use crate::backend::session::record::unix_time;
 use crate::backend::session::snapshot::Entry;
 use crate::backend::session::store::NewEntry;
+use crate::backend::session::store::unix_time;
 use crate::engine::StepError;
 
 /// How far a reader's wall clock may be ahead of the writer's without ending a cooldown early.

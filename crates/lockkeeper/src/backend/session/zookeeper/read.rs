@@ -11,8 +11,8 @@ use super::mirror::ChildMirror;
 use super::node::{APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
 use super::tree::{NodeTree, or_slash};
 use crate::backend::session::path::unescape;
-use crate::backend::session::record::unix_time;
 use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, TokenBlock, excerpt};
+use crate::backend::session::store::unix_time;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
