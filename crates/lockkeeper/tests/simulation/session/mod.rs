@@ -1,6 +1,7 @@
 //! The session engine on the model of etcd, ZooKeeper and PostgreSQL.
 
 mod backlog;
+mod deadlines;
 mod local_handoff;
 mod model;
 mod multi;

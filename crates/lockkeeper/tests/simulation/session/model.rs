@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed};
+use crate::fixture::{ROUND_TRIP, ms, secs, soon, spawn, timed, until};
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_lock_takes_one_request_and_reaches_the_next_waiter_by_its_watch(flavour: Flavour) {
@@ -113,4 +113,17 @@ async fn a_holder_does_not_believe_a_deposed_primary_that_lacks_its_entry() {
     let reads = process.link.calls(&Matcher::kind(CallKind::Read));
     assert_eq!(Vec::from_iter(reads.iter().map(|read| &read.detail)), ["", "durable"]);
     assert_eq!((held.state(), site.roles("a")), (HoldState::Held, vec!["mutex"]));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_writer_that_an_upgrade_has_overtaken_gets_the_higher_token(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [first, second] = site.processes::<2>().await.map(|keeper| keeper.rwlock("a"));
+    let reader = first.read().await.unwrap();
+    let waiting = spawn(async move { second.write().await });
+    until("the writer's entry", || site.roles("a") == ["reader", "writer"]).await;
+    let upgraded = reader.try_upgrade().await.unwrap();
+    let token = upgraded.token();
+    upgraded.unlock().await.unwrap();
+    assert!(waiting.await.unwrap().unwrap().token() > token);
 }

@@ -194,3 +194,21 @@ async fn a_permit_that_is_gone_fails_no_other_release(flavour: Flavour) {
     assert_eq!(results, vec![Ok(Unlocked::Freed); 19]);
     assert_eq!(semaphore.acquired_permits().await, Ok(0));
 }
+
+/// Both read that a permit is free, and both add one. Only their order decides.
+#[test(paused, model = Flavour::ALL)]
+async fn of_two_permits_beyond_the_total_only_the_first_is_held(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [first, second] = site.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
+    first.set_permits(1).await.unwrap();
+    let both = tokio::join!(first.try_acquire(), second.try_acquire());
+    assert!(
+        matches!(
+            both,
+            (Ok(_), Err(Error::Busy { .. })) | (Err(Error::Busy { .. }), Ok(_))
+        ),
+        "{both:?}"
+    );
+    assert_eq!(site.network.count(&commits(NAME).containing("add permit")), 2);
+    assert_eq!(stored(&site), [1, 0]);
+}

@@ -201,3 +201,20 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavou
     assert_eq!(keeper.scan("listed").unwrap().next().await, Ok(None));
     assert_eq!(site.model.record("listed"), None);
 }
+
+/// A deposed primary lacks the receipt, and would have the permits added twice.
+#[test(paused)]
+async fn a_receipt_is_not_looked_for_on_a_deposed_primary() {
+    let site = Site::on(Postgres);
+    let keeper = site.process().await;
+    let semaphore = keeper.semaphore("s");
+    semaphore.set_permits(1).await.unwrap();
+    sleep(ROUND_TRIP * 3).await;
+    site.model.depose();
+    site.network.clear_log();
+    keeper.link.on(commits("s")).swallow_reply_then_reset();
+    soon("the result", semaphore.add_permits(1)).await.unwrap();
+    assert_eq!(keeper.link.count(&commits("s")), 1);
+    site.model.restart();
+    assert_eq!(semaphore.available_permits().await, Ok(2));
+}

@@ -112,3 +112,13 @@ async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
     assert_eq!(client.traffic("late"), [1, 0, 1], "one acquire and its revocation");
     has_a_lease_of_its_own(&bed, &mutex.try_lock().await.unwrap());
 }
+
+/// A lease counts from the first request under its owner id, so a waiter soon takes a new one.
+#[test(paused, model = LAYOUTS)]
+async fn an_outage_costs_a_waiter_at_most_a_quarter_of_its_lease(layout: Layout) {
+    let (bed, lease) = (Bed::new(layout), ms(12_000));
+    let client = bed.client();
+    client.link.partition_for(lease / 2);
+    let guard = client.mutex("late").lease(Lease::renewed(lease)).lock().await.unwrap();
+    assert!(guard.remaining() >= trusted(lease) * 3 / 4, "{:?}", guard.remaining());
+}

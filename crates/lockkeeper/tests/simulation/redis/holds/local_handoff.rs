@@ -324,3 +324,14 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         bed.nothing_left().await;
     }
 }
+
+#[test(paused, model = LAYOUTS)]
+async fn a_waiter_with_another_lease_gets_a_hold_of_its_own(layout: Layout) {
+    let turns = Turns::new(layout, Keeper::builder(), Lease::renewed(secs(30)));
+    let short = turns.mutex.clone().lease(Lease::fixed(secs(5)));
+    let (first, _) = turns.begin(0).await;
+    let waiting = queued(&short);
+    assert_eq!(first.unlock().await, Ok(Unlocked::Freed));
+    let next = soon("the next guard", waiting).await.unwrap();
+    assert!(next.remaining() < secs(5), "{:?}", next.remaining());
+}

@@ -85,6 +85,27 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     }
 }
 
+/// The new holder allows for a server whose clock is 1% fast, and for one whose clock has stepped.
+#[test(paused)]
+async fn a_handed_off_lock_is_relied_on_for_less_than_its_reservation() {
+    let (wait, margin) = (ms(500), LEASE / 10 + ms(2));
+    for step in [Duration::ZERO, ms(200)] {
+        let (bed, guard) = held().await;
+        let client = bed.client();
+        let waiter = enqueue(&bed, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
+        let asked = client.link.calls(&acquires(NAME)).last().unwrap().at;
+        sleep(asked + wait - bed.network.now()).await;
+        bed.server().step_clock_forward(step);
+        let (guard, _) = pass(guard, waiter).await;
+        let lasts = if step.is_zero() {
+            RESERVATION - (wait + RESERVATION) / 100 - ROUND_TRIP
+        } else {
+            RESERVATION - RESERVATION / 100
+        };
+        assert_eq!(guard.remaining(), lasts - margin, "{step:?}");
+    }
+}
+
 /// The release script skips a disconnected waiter, so it causes no delay.
 #[test(paused)]
 async fn a_dead_waiter_costs_nothing() {

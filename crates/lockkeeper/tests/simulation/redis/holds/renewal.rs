@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Mutex, MutexGuard, Scope, Unlocked};
 use tokio::time::{Instant, sleep};
 
@@ -228,4 +228,26 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     assert_eq!(bed.server().holder("extended"), Some(owner));
     assert_eq!(client.traffic("extended"), [1, 40, 0], "taken once");
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// The retries speed up towards the deadline, so that a short recovery of the server is enough.
+#[test(paused)]
+async fn a_failed_renewal_is_retried_within_an_eighth_of_the_time_left() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let guard = client.mutex("a").lease(Lease::renewed(secs(3))).lock().await.unwrap();
+    let deadline = bed.network.now() + guard.remaining();
+    client.link.on(renewals("a")).inject(Fault::ResetInsteadOfReply);
+    sleep(guard.remaining() - ms(200)).await;
+    let calls = client.link.calls(&renewals("a"));
+    assert!(calls.len() > 10, "{calls:?}");
+    for pair in calls.windows(2) {
+        let failed = pair[0].at + ROUND_TRIP;
+        let (pause, longest) = (pair[1].at - failed, (deadline - failed).min(secs(1)) / 8);
+        // Timers round up to milliseconds.
+        assert!(
+            (longest / 2..=longest + ms(1)).contains(&pause),
+            "{pause:?} of {longest:?}"
+        );
+    }
 }

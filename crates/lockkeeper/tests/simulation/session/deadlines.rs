@@ -1,0 +1,76 @@
+//! A hold ends with its lease or with its session, whichever is first.
+
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Error, HoldState, Lease, LossReason};
+use tokio::time::sleep;
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, secs, timed};
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(flavour: Flavour) {
+    let (site, timeout) = (Site::on(flavour), secs(6));
+    let holder = site.process_for(timeout).await;
+    let guard = holder.mutex("a").lease(Lease::fixed(secs(600))).lock().await.unwrap();
+    holder.link.partition();
+    // The drift allowance and the margin.
+    let after_half = timeout / 2 - (timeout / 100 + ms(2) + timeout / 10);
+    sleep(guard.remaining() - after_half - ms(1)).await;
+    assert_eq!(guard.state(), HoldState::Held);
+    sleep(ms(1)).await;
+    assert_eq!(guard.state(), HoldState::Doubtful);
+    let (reason, took) = timed(guard.lost()).await;
+    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_eq!(took, after_half);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_fixed_lease_that_ends_first_does_not_blame_the_heartbeats(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let holder = site.process_for(secs(6)).await;
+    let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
+    holder.link.partition();
+    let left = guard.remaining();
+    assert_eq!(timed(guard.lost()).await, (LossReason::DeadlinePassed, left));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, operator) = (site.process().await, site.process().await);
+    let guard = holder.mutex("a").lock().await.unwrap();
+    // The hold has its watch then.
+    sleep(secs(2)).await;
+    holder.link.on(Matcher::signals()).hold_replies();
+    assert_eq!(operator.force_unlock("a").await, Ok(true));
+    assert_eq!(guard.state(), HoldState::Held);
+    assert_eq!(
+        guard.extend(secs(600)).await,
+        Err(Error::Lost(LossReason::GoneOnServer))
+    );
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour: Flavour) {
+    let (site, heartbeats) = (Site::on(flavour), Matcher::kind(CallKind::Heartbeat));
+    let (holder, interval) = (site.process_for(secs(3)).await, ms(500));
+    let guard = holder.mutex("a").lock().await.unwrap();
+    let outage = holder.link.on(heartbeats.clone()).refuse_connections();
+    sleep(guard.remaining() - interval).await;
+    outage.remove();
+    let calls = holder.link.calls(&heartbeats);
+    let longest = calls.windows(2).map(|pair| pair[1].at - pair[0].at).max();
+    assert!(longest.unwrap() <= interval / 4 + ROUND_TRIP, "{longest:?}");
+    sleep(secs(5)).await;
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn the_margin_is_the_shorter_of_those_of_the_lease_and_the_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let holder = site.process_for(secs(6)).await;
+    for (lease, margin) in [(secs(2), ms(200)), (secs(9), ms(600))] {
+        let guard = holder.mutex("a").lease(Lease::fixed(lease)).lock().await.unwrap();
+        assert_eq!(guard.handle().margin(), margin);
+    }
+}
