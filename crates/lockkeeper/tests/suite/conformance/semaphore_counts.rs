@@ -95,7 +95,7 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
     assert_eq!(counts(&there).await, (10, 0, 10));
 }
 
-#[test(on = STAGES)]
+#[test(on = STAGES.load())]
 async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("numbers");

@@ -137,8 +137,7 @@ async fn a_missing_command_is_found_by_the_trial_that_needs_it(lacking: &'static
 }
 
 #[test(
-    stores = [Restriction::ChecksSlots, Restriction::Dragonfly],
-    timed = [Restriction::RoutesByFirstKey],
+    timed = [Restriction::ChecksSlots, Restriction::Dragonfly, Restriction::RoutesByFirstKey],
     long = [Restriction::Renamed(&WITHHELD_COMMANDS), Restriction::Forbidden(&WITHHELD_COMMANDS)]
 )]
 async fn stand_ins_for_rented_redis_work(restriction: Restriction) {

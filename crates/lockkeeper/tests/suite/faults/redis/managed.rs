@@ -205,7 +205,7 @@ async fn a_missing_command_that_is_needed_is_named() {
 }
 
 /// The proxy sends `WAIT` to one server, which says nothing about the others.
-#[test(stores = [Restriction::RoutesByFirstKey, Restriction::IgnoresHashTags])]
+#[test(timed = [Restriction::RoutesByFirstKey, Restriction::IgnoresHashTags])]
 async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restriction) {
     let redis = ManagedRedis::start(restriction).await;
     let (url, cause) = (format!("{}?replicas=1", redis.url()), "replicas needs a single server");

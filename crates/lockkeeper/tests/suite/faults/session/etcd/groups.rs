@@ -52,7 +52,7 @@ async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
     metric(server, &["grpc_server_handled_total", "\"Txn\"", code]).await
 }
 
-#[test(stores)]
+#[test(timed)]
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
     let site = Site::on(Store::Etcd).await;
     let (keeper, other) = (site.keeper().await, site.keeper().await);
@@ -74,7 +74,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
     site.is_without("row").await;
 }
 
-#[test(stores)]
+#[test(timed)]
 async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
     let keeper = Site::on(Store::Etcd).await.keeper().await;
     wait_until("a group of multi mutexes", PATIENCE, async || {
@@ -101,7 +101,7 @@ async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
 }
 
 /// Older servers check no permissions inside a nested transaction.
-#[test(stores)]
+#[test(timed)]
 async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     let server = with_user(&["row", "lockkeeper_"]).await;
     etcdctl(&server, "auth enable");
@@ -117,7 +117,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     .await;
 }
 
-#[test(stores)]
+#[test(timed)]
 async fn groups_shrink_to_the_limit_of_the_server() {
     let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
     let [keeper] = keepers(&server.url()).await;
@@ -134,7 +134,7 @@ async fn groups_shrink_to_the_limit_of_the_server() {
     .await;
 }
 
-#[test(stores)]
+#[test(timed)]
 async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
     let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
     let server = builder.start().await;
@@ -159,7 +159,7 @@ fn revisions(site: &Site) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     let site = Site::on(Store::Etcd).await;
     let keeper = site.relayed(LASTING).await;
@@ -183,7 +183,7 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     .await;
 }
 
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
