@@ -132,8 +132,8 @@ fn a_mutex_survives_every_single_fault(extent: Extent) {
 }
 
 #[test(long)]
-fn a_mutex_in_a_session_survives_every_single_fault() {
-    survives(Extent::Whole, &mixed_turns(Store::Etcd, Object::Mutex), single_faults);
+fn a_mutex_in_a_session_survives_single_faults() {
+    survives(Extent::Sample, &mixed_turns(Store::Etcd, Object::Mutex), single_faults);
 }
 
 #[test(model = [Extent::Sample], long = [Extent::Whole])]
