@@ -103,7 +103,7 @@ pub(crate) fn exit_for(error: &Error) -> Exit {
         Error::Busy { .. } | Error::TimedOut { .. } | Error::AttemptsExhausted { .. } => Exit::NotAcquired,
         Error::Lost(_) => Exit::Lost,
         Error::Unreachable { .. } | Error::Tls { .. } => Exit::Unreachable,
-        Error::Unconfirmed { .. } | Error::Quarantined { .. } => Exit::Unreachable,
+        Error::Unconfirmed { .. } => Exit::Unreachable,
         Error::Refused { refusal, .. } if refusal.is_transient() => Exit::Unreachable,
         Error::NoQuorum { .. } if error.is_unreachable() || error.is_retryable() => Exit::Unreachable,
         Error::Unsupported { .. } | Error::Invalid { .. } => Exit::Usage,

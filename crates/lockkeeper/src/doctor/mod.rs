@@ -28,8 +28,7 @@ impl KeeperBuilder {
     /// member follows, if there are several. This takes a few seconds. Must be called on a tokio runtime.
     ///
     /// The trials add a random suffix to `name`, so pass a name that the user may use. The URL's `prefix` applies to it.
-    /// They remove all that they have stored, and they neither start a quarantine nor wait for one. Without a name
-    /// there are no trials.
+    /// They remove all that they have stored. Without a name there are no trials.
     ///
     /// # Errors
     /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable

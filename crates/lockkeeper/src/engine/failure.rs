@@ -53,9 +53,9 @@ pub(crate) enum Cause {
     WrongMember(usize, ObjectKind),
     /// The step ran, but too few replicas confirmed it in time.
     Unconfirmed { confirmed: u32, wanted: u32 },
-    /// The server lost its data or was replaced. Grants resume after `left`.
+    /// A node of a quorum has restarted, and votes again after `left`. Only the quorum sees this.
     Quarantined { left: Duration },
-    /// The lease could outlive a quarantine, or its margin would use up the session timeout.
+    /// The lease's margin would use up the session timeout.
     Lease(Box<Error>),
     /// The hold that the step should convert does not exist.
     NotHeld,
@@ -215,7 +215,7 @@ impl StepError {
                 effect,
             },
             Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
-            Cause::Quarantined { left } => Error::Quarantined { left, effect },
+            Cause::Quarantined { left } => unreachable(format!("the node has restarted, and votes again in {left:?}")),
             Cause::Lease(error) => *error,
             Cause::NotHeld => Error::GONE,
         }

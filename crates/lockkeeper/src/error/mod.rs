@@ -151,18 +151,6 @@ pub enum Error {
         wanted: u32,
     },
 
-    /// The server is in quarantine after a data loss or a failover.
-    ///
-    /// Earlier holders may still rely on their locks, so nothing is granted until the longest lease has expired. See
-    /// [`quarantine`](crate::guide::failover#quarantine-after-data-loss).
-    #[error("the server is quarantined for another {:?} because it lost its data or was replaced", rounded(*left))]
-    Quarantined {
-        /// The time until the quarantine ends.
-        left: Duration,
-        /// Whether the server made a grant. If so, it is released in the background.
-        effect: Effect,
-    },
-
     /// The key holds another kind of object, or unrelated data. It was not changed.
     #[error(
         "\"{name}\" is {} on the server, not {}; choose another name or remove that key",
@@ -263,10 +251,7 @@ impl Error {
     #[must_use]
     pub const fn effect(&self) -> Effect {
         match self {
-            Self::Unreachable { effect, .. }
-            | Self::Refused { effect, .. }
-            | Self::Quarantined { effect, .. }
-            | Self::NoQuorum { effect, .. } => *effect,
+            Self::Unreachable { effect, .. } | Self::Refused { effect, .. } | Self::NoQuorum { effect, .. } => *effect,
             Self::OutcomeUnknown { .. } | Self::Unconfirmed { .. } => Effect::Possible,
             _ => Effect::None,
         }
@@ -309,7 +294,7 @@ impl Error {
         match self {
             Self::Refused { refusal, .. } => refusal.is_transient(),
             Self::NoQuorum { needed, nodes, .. } => may_find_a_quorum(nodes, *needed),
-            Self::Unconfirmed { .. } | Self::Quarantined { .. } => true,
+            Self::Unconfirmed { .. } => true,
             _ => self.is_contention() || self.is_unreachable(),
         }
     }

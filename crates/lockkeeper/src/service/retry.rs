@@ -49,7 +49,6 @@ pub(crate) async fn ask_until<S: TypedStep>(
             }
             // A returning replica needs a second or two. Waiters make a new attempt later; other callers fail now.
             Cause::Refused(Refusal::Durability, _) if is_acquire => until,
-            Cause::Quarantined { left } => now.plus(left),
             _ => now.plus(
                 backoff
                     .get_or_insert_with(|| Backoff::new(FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE))

@@ -26,7 +26,7 @@ async fn confine(url: &str, servers: &[&RedisServer]) -> String {
     let printed = text(&run(url, &["doctor"]).stdout);
     let command = printed.lines().find(|line| line.starts_with("ACL SETUSER "));
     let command = command.unwrap_or_else(|| panic!("no rule in {printed}"));
-    let shared = ["~lockkeeper_probe:*", "~lockkeeper_process:*", "~lockkeeper_quarantine"];
+    let shared = ["~lockkeeper_probe:*", "~lockkeeper_process:*"];
     for pattern in command.split(' ').filter(|word| word.starts_with(['~', '&'])) {
         let start = pattern.split('*').next().unwrap_or_default();
         assert!(start.contains("shop") || shared.contains(&pattern), "{pattern}");
@@ -59,7 +59,7 @@ async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&Re
         })
         .await;
     }
-    // The trials write neither a process record nor that of a quarantine.
+    // The trials write no process record.
     Keeper::connect(&url).await.expect("a server").close().await;
     // Some refusals only slow a call down, so the verdicts do not show them.
     for server in servers {
@@ -100,7 +100,7 @@ async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&Re
 #[test(wire, multi_thread)]
 async fn the_printed_rule_works_on_one_server() {
     let server = RedisServer::start();
-    the_printed_rule_works(&server.url_for_db(1), "prefix={shop}:&quarantine=1m", &[&server]).await;
+    the_printed_rule_works(&server.url_for_db(1), "prefix={shop}:", &[&server]).await;
 }
 
 #[test(long, multi_thread)]

@@ -9,8 +9,6 @@ pub(super) struct NodeTally<'a> {
     outcomes: Vec<NodeOutcome>,
     /// Whether the step may have run on any node.
     effect: Effect,
-    /// Set if the lease exceeds a node's quarantine. All nodes are configured alike, so one refusal decides.
-    lease_too_long: Option<Cause>,
     /// The first report of a key of another kind.
     wrong_kind: Option<Cause>,
 }
@@ -21,7 +19,6 @@ impl<'a> NodeTally<'a> {
             quorum,
             outcomes: vec![NodeOutcome::Pending; quorum.nodes.len()],
             effect: Effect::None,
-            lease_too_long: None,
             wrong_kind: None,
         }
     }
@@ -61,10 +58,7 @@ impl<'a> NodeTally<'a> {
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
-            Cause::Lease(_) => {
-                self.lease_too_long = Some(error.cause.clone());
-                NodeOutcome::Refused(Refusal::Other, "the lease is longer than the quarantine".to_owned())
-            }
+            Cause::Lease(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),
             Cause::NoQuorum(_) => NodeOutcome::Unreachable("the node is not a single server".to_owned()),
         };
     }
@@ -90,7 +84,7 @@ impl<'a> NodeTally<'a> {
         let usable = self.outcomes.iter().filter(is_usable).count();
         let names = self.quorum.nodes.iter().map(|node| node.name.clone());
         let nodes = names.zip(self.outcomes).collect();
-        let specific = self.lease_too_long.or(self.wrong_kind.filter(|_| usable < needed));
+        let specific = self.wrong_kind.filter(|_| usable < needed);
         let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes }));
         StepError { cause, effect }
     }

@@ -229,7 +229,7 @@ pub(crate) fn name_of(key: &str) -> Option<&str> {
         let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
         return Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name));
     }
-    let is_ours = key == "lockkeeper_quarantine" || key.starts_with("lockkeeper_") && key.contains(':');
+    let is_ours = key.starts_with("lockkeeper_") && key.contains(':');
     let is_helper = is_ours || HELPER_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
     (!is_helper && !is_read_hold(key)).then_some(key)
 }
@@ -254,7 +254,6 @@ mod tests {
             "redisson_lock_timeout:{x}",
             "redisson_unlock_latch:{x}:6f0a",
             "{x}:6f0a:1:rwlock_timeout:2",
-            "lockkeeper_quarantine",
         ] {
             assert_eq!(name_of(helper), None, "{helper}");
         }

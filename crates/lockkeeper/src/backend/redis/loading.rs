@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::cluster::ClusterSurvey;
 use super::config::Deployment;
 use super::connecting_error;
-use super::connection::quarantine::QUARANTINE_SCRIPT;
 use super::connection::sharding::PROBE;
 use super::connection::{Connection, admin};
 use super::inspect::INSPECT;
@@ -23,7 +22,7 @@ use crate::error::Error;
 
 /// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
-    let mut scripts = vec![&INSPECT, &PROBE, &QUARANTINE_SCRIPT, &RENEW];
+    let mut scripts = vec![&INSPECT, &PROBE, &RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
             scripts.push(script);

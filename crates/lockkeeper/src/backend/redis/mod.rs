@@ -172,7 +172,7 @@ impl RedisEngine {
     /// Refuses settings that ask one server for a promise about all keys, if the address stands for several.
     async fn check_not_sharded(&self, limit: Duration) -> Result<(), StepError> {
         let config = &self.server.config;
-        if config.has_sentinels() || config.replicas == 0 && config.quarantine.is_none() {
+        if config.has_sentinels() || config.replicas == 0 {
             return Ok(());
         }
         let background = Arc::clone(&self.background);
@@ -180,14 +180,13 @@ impl RedisEngine {
             let until = Instant::now() + limit;
             Ok(timeout_at(until, background.connection(until).await?.sharding()).await)
         });
-        let setting = match sharding.await? {
-            Ok(Sharding::ByProxy | Sharding::BySlot) if config.quarantine.is_some() => "a quarantine",
-            Ok(Sharding::ByProxy) => "confirmation by replicas",
+        match sharding.await? {
+            Ok(Sharding::ByProxy) => {}
             Ok(_) => return Ok(()),
             Err(_) => return Err(StepError::none(Cause::no_reply("answer", config.server(), limit))),
-        };
+        }
         let detail = format!(
-            "{setting} needs a single server, but {} spreads its keys over several servers or slots; connect without it",
+            "confirmation by replicas needs a single server, but {} spreads its keys over several; connect without it",
             config.server()
         );
         Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)))

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use super::RedisConfig;
-use super::connection::quarantine;
 use super::connection::sharding::PROBE_PREFIX;
 use super::inspect::INSPECT;
 use super::process::RECORD_PREFIX;
@@ -28,7 +27,7 @@ pub(crate) const BASE: [(&str, &[&str]); 4] = [
 /// A condition on a server's configuration, and the commands that it adds.
 type DeploymentCommands = (fn(&RedisConfig) -> bool, &'static [&'static str]);
 
-pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 6] = [
+pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
     (|node| node.database != 0, &["select"]),
     (
         |node| node.of_cluster,
@@ -37,7 +36,6 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 6] = [
     (RedisConfig::has_sentinels, &["role"]),
     (RedisConfig::learns_uptime, &["info"]),
     (|node| node.replicas > 0, &["wait"]),
-    (|node| node.quarantine.is_some(), &["info", "getex"]),
 ];
 
 /// The commands that sharded pub/sub replaces by those with an `s` in front.
@@ -104,7 +102,6 @@ pub(super) fn confining_rule(nodes: &[&RedisConfig], is_sharded: bool) -> Option
     let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
     keys.extend([&any_clock_key, PROBE_PREFIX, RECORD_PREFIX].map(|start| format!("{start}*")));
-    keys.extend(node.quarantine.map(|_| quarantine::RECORD.to_owned()));
 
     let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
     let mut commands: Vec<_> = of_objects

@@ -107,9 +107,6 @@ async fn renew_once(
     batch: &[RenewalPart<'_>],
     until: Instant,
 ) -> Result<Answer<RenewalResults>, StepError> {
-    if let Some(quarantine) = &connection.quarantine {
-        quarantine.check_lease(batch[0].entry.lease)?;
-    }
     let sent = connection.server.now();
     let window = Window::of(connection, sent, until);
     let call = calls_of(batch[0].target.spec).renew(batch, window);

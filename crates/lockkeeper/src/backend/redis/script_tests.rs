@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use redis::{Arg, Cmd};
 
@@ -10,7 +9,6 @@ use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::backend::recipes::script::Script;
 use crate::backend::recipes::{calls_of, samples};
 use crate::backend::redis::connection::batching::BatchKind;
-use crate::backend::redis::connection::quarantine::quarantine_call;
 use crate::backend::redis::connection::sharding::{PROBE, Sharding, probe_call};
 use crate::backend::redis::inspect::{INSPECT, inspect_call};
 use crate::backend::redis::loading::all;
@@ -84,10 +82,8 @@ fn target(kind: &'static ObjectSpec) -> Arc<Target> {
 type SampleCall = (&'static Script, Cmd, Option<(usize, usize)>);
 
 fn calls() -> Vec<SampleCall> {
-    let (script, command) = quarantine_call("run", Duration::from_secs(30));
     let mut calls = vec![
         (&INSPECT, inspect_call(Name::new("a").unwrap()).1, None),
-        (script, command, None),
         (&PROBE, probe_call("route", "key", "find").1, None),
     ];
     for spec in all_specs() {

@@ -6,7 +6,6 @@ use redis::{Cmd, Value};
 use tokio::time::Instant;
 
 use super::config::RedisConfig;
-use super::connection::quarantine::Quarantine;
 use super::connection::sharding::cross_slot;
 use super::connection::{Connection, FollowUps};
 use super::refusal::server_refused;
@@ -32,20 +31,12 @@ impl Window {
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     check_one_server(connection, &step.target).await?;
     let sent = connection.server.now();
-    let quarantine = connection.quarantine.as_ref();
-    if let Some(quarantine) = quarantine {
-        quarantine.check_acquire(step.lease, connection.offset.server_time(sent))?;
-    }
     let window = Window::of(connection, sent, until);
     let call = calls_of(step.target.spec).acquire(step, window)?;
     let request = step.requests.acquiring(sent, window.use_by)?;
-    // `WAIT` comes last, because it blocks the commands behind it.
-    let follow_ups = || {
-        let record = quarantine.map(|_| Quarantine::read()).into_iter();
-        record.chain(wait_command(&connection.server.config, until)).collect()
-    };
+    let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     let parse = |reply: &ScriptReply<'_>| parse_acquired(&step.target, reply).map(Reply::Acquired);
-    let result = run_with(connection, &call, &follow_ups, sent, &parse).await;
+    let result = run_with(connection, &call, &wait, sent, &parse).await;
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.refused(error.effect),
@@ -54,7 +45,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     let (answer, after) = result?;
     // A refusal needs no confirmation.
     if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
-        && let Err(cause) = check_grant(connection, &after, answer.stamp)
+        && let Err(cause) = check_confirmed(&connection.server.config, after.first())
     {
         step.requests.undo();
         return Err(StepError::possible(cause));
@@ -91,15 +82,6 @@ fn parse_acquired(target: &Target, reply: &ScriptReply<'_>) -> Option<Acquired> 
         }),
         _ => return None,
     })
-}
-
-/// Checks a grant against the replies to its follow-ups: the quarantine record and `WAIT`.
-fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Result<(), Cause> {
-    let mut after = after.iter();
-    if let Some(quarantine) = &connection.quarantine {
-        quarantine.check_grant(connection, after.next().unwrap_or(&Value::Nil), server_time)?;
-    }
-    check_confirmed(&connection.server.config, after.next())
 }
 
 /// The `WAIT` that follows a grant or renewal, if confirmation is configured.

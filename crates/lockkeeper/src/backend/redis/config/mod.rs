@@ -90,8 +90,6 @@ pub(crate) struct RedisConfig {
     pub(super) of_cluster: bool,
     /// How many replicas must confirm each grant and renewal.
     pub(super) replicas: u32,
-    /// The longest lease in use, if grants are suspended after the server lost its data.
-    pub(super) quarantine: Option<Duration>,
     /// Whether to use sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`).
     pub(super) sharded: bool,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
@@ -105,13 +103,12 @@ pub(crate) struct RedisConfig {
 impl RedisConfig {
     /// Whether remote hand-off is possible, which requires that the server alone decides on a grant.
     pub(crate) const fn hands_off(&self) -> bool {
-        self.replicas == 0 && self.quarantine.is_none() && self.quorum_quarantine.is_none()
+        self.replicas == 0 && self.quorum_quarantine.is_none()
     }
 
-    /// Makes the connections report to `log`. A trial has its own names, so it needs no quarantine and must start none.
+    /// Makes the connections report to `log`.
     pub(crate) fn prepare_for_trial(&mut self, log: &Arc<TrialLog>) {
         self.trial = Some(Arc::clone(log));
-        self.quarantine = None;
         self.heartbeat = url::DEFAULT_HEARTBEAT;
     }
 

@@ -72,11 +72,10 @@ fn a_socket_has_a_login_a_path_and_a_database() {
 #[test]
 fn parameters_are_read() {
     let url = "rediss://host?tls-ca=/etc/my%20ca.pem&tls-cert=/c&tls-key=/k&tls-server-name=redis.internal\
-               &response-limit=250ms&connect-limit=1m&quarantine=2h&client-name=my%20job%0A&durable=true";
+               &response-limit=250ms&connect-limit=1m&client-name=my%20job%0A&durable=true";
     let config = config(url);
     assert_eq!(config.options.response_limit, Duration::from_millis(250));
     assert_eq!(config.options.connect_limit, Duration::from_secs(60));
-    assert_eq!(config.quarantine, Some(Duration::from_secs(7_200)));
     assert_eq!(config.options.client_name, "my_job_");
     assert!(config.durable && !self::config("redis://host?durable=false&response-limit=2s").durable);
     let tls = config.options.tls.unwrap();
@@ -123,7 +122,10 @@ fn invalid_urls_are_rejected_without_being_quoted() {
         ("rediss://localhost?tls-ca=/no/such/ca.pem", "/no/such/ca.pem"),
         ("rediss://localhost?tls-ca=/", "the TLS file /"),
         ("redis+cluster://one,two/1", "one database"),
-        ("redis+cluster://one,two?quarantine=1m", "not for a cluster"),
+        ("redis://host?quarantine=1m", "appendfsync always"),
+        ("unix:///r.sock?quarantine=1m", "appendfsync always"),
+        ("redis+sentinel://one,two/m?quarantine=1m", "replicas="),
+        ("redis+cluster://one,two?quarantine=1m", "replicas="),
         ("redis+sentinel://one", "the form"),
         ("redis+sentinel://one/", "the form"),
         ("redis+sentinel://one/a%20hunter2", "the form"),
@@ -277,7 +279,7 @@ fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
         expected.map(|(server, durable, tls)| (server.to_owned(), durable, tls))
     );
     let longest = Some(Duration::from_secs(120));
-    assert!((nodes.iter()).all(|node| (node.quarantine, node.quorum_quarantine) == (None, longest)));
+    assert!(nodes.iter().all(|node| node.quorum_quarantine == longest));
 }
 
 #[test]

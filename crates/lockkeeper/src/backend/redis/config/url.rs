@@ -27,7 +27,7 @@ const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
 impl Deployment {
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
         let Some(urls) = quorum_urls(url) else {
-            return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?);
+            return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?)?.without_stray_quarantine();
         };
         let nodes = urls.split_whitespace().map(RedisConfig::from_url);
         quorum(nodes.collect::<Result<_, _>>()?)
@@ -92,7 +92,22 @@ impl Deployment {
         let tls = TlsSettings::read(&parameters, "redis", is_encrypted)?;
         let options = ConnectOptions::new(login, &parameters, tls)?;
         let config = RedisConfig::new(info.clone(), &settings.db().to_string(), options, &parameters)?;
-        Ok(Self::One(Box::new(config)))
+        Self::One(Box::new(config)).without_stray_quarantine()
+    }
+
+    /// Refuses `quarantine=` outside a quorum, where ignoring it would drop a protection that the user expects.
+    fn without_stray_quarantine(mut self) -> Result<Self, Error> {
+        let advice = match &self {
+            Self::Quorum(_) => return Ok(self),
+            Self::One(node) if !node.has_sentinels() => {
+                "to keep locks across a restart, set appendonly yes and appendfsync always on the server"
+            }
+            _ => "to keep locks across a failover, set replicas= to the number of replicas of a master",
+        };
+        if self.nodes().iter().any(|node| node.quorum_quarantine.is_some()) {
+            return Err(invalid(format!("quarantine is only for a quorum; {advice}")));
+        }
+        Ok(self)
     }
 }
 
@@ -136,11 +151,10 @@ impl RedisConfig {
             options,
             process: ProcessId::default(),
             heartbeat: DEFAULT_HEARTBEAT,
-            quorum_quarantine: None,
+            quorum_quarantine: parameters.time("quarantine")?,
             durable: parameters.flag("durable")?,
             of_cluster: false,
             replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
-            quarantine: parameters.time("quarantine")?,
             sharded: false,
             asking: false,
             batch_threshold: 4,
@@ -214,9 +228,6 @@ fn cluster(mut seeds: Vec<RedisConfig>) -> Result<Deployment, Error> {
         if seed.database != 0 {
             return Err(invalid("a cluster has one database, number 0"));
         }
-        if seed.quarantine.is_some() {
-            return Err(invalid("a quarantine is for one server or Sentinel, not for a cluster"));
-        }
         seed.of_cluster = true;
     }
     Ok(Deployment::Cluster(seeds))
@@ -237,8 +248,7 @@ fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
     if nodes.iter().any(|node| node.prefix != nodes[0].prefix) {
         return Err(invalid("each URL of a quorum must have the same prefix"));
     }
-    // The quorum engine enforces the quarantine itself, by the uptime of each node.
-    let quarantine = nodes.iter_mut().filter_map(|node| node.quarantine.take()).max();
+    let quarantine = nodes.iter().filter_map(|node| node.quorum_quarantine).max();
     let quarantine = quarantine.unwrap_or(DEFAULT_QUORUM_QUARANTINE);
     for node in &mut nodes {
         node.quorum_quarantine = Some(quarantine);

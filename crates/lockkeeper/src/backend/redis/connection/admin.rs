@@ -19,10 +19,8 @@ use crate::base::clock::SystemClock;
 use crate::engine::trial_log::{DeleteKeys, TrialLog};
 use crate::error::{Error, Refusal};
 
-/// Opens a connection that writes nothing by itself.
-pub(in crate::backend::redis) async fn connect(mut config: RedisConfig) -> Result<Connection, Error> {
-    // With a quarantine configured, connecting could start one on the server.
-    config.quarantine = None;
+/// Opens a connection of its own.
+pub(in crate::backend::redis) async fn connect(config: RedisConfig) -> Result<Connection, Error> {
     let server = Arc::new(Server::new(config, Arc::new(SystemClock)));
     Connection::open(&server).await.map_err(connecting_error)
 }

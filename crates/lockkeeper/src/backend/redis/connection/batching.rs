@@ -126,7 +126,7 @@ impl<'a> BatchCandidate<'a> {
     pub(crate) fn of(connection: &'a Arc<Connection>, step: &Step) -> Option<Self> {
         let config = &connection.server.config;
         // A script cannot span slots, and a batch has no follow-up commands.
-        let is_possible = !config.of_cluster && config.replicas == 0 && connection.quarantine.is_none();
+        let is_possible = !config.of_cluster && config.replicas == 0;
         let kind = BatchKind::of(step).filter(|_| is_possible)?;
         let ahead = connection.batcher.in_flight.fetch_add(1, Ordering::Relaxed);
         Some(Self {

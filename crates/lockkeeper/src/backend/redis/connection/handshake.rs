@@ -7,7 +7,7 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
 use super::sharding::ShardingProof;
-use super::{Batcher, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server};
+use super::{Batcher, Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
@@ -30,16 +30,12 @@ impl Connection {
         let limit = server.config.options.connect_limit;
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
-            let mut connection = tokio::select! {
+            tokio::select! {
                 biased;
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
                 error = plain_text_port(&endpoint.config, limit / 2) => Err(error),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
-            }?;
-            if let Some(longest) = server.config.quarantine {
-                connection.quarantine = Some(Quarantine::join(&connection, longest).await?);
             }
-            Ok(connection)
         };
         let timed_out =
             move |_| StepError::not_sent(format!("{}: {}", server.config.server(), no_reply("connection", limit)));
@@ -89,7 +85,6 @@ impl Connection {
             server: Arc::clone(server),
             endpoint: Arc::clone(endpoint),
             offset: ServerOffset::new(server_time, sent, received),
-            quarantine: None,
             is_named: !matches!(replies[1], Value::ServerError(_)),
             batcher: Batcher::new(),
             sharding: ShardingProof::default(),
@@ -98,18 +93,14 @@ impl Connection {
             replies: AtomicU64::new(0),
         };
         if config.learns_uptime() {
-            match connection.server_info().await {
+            let until = Instant::now() + config.options.connect_limit;
+            match connection.request(redis::cmd("INFO").arg("server"), until).await {
                 Err(error) if !error.is_final() => return Err(error),
                 // An error reply is stored too. It leaves the connection usable.
                 info => server.uptime.learn(&info, server.now()),
             }
         }
         Ok(connection)
-    }
-
-    pub(super) async fn server_info(&self) -> Result<Value, StepError> {
-        let until = Instant::now() + self.server.config.options.connect_limit;
-        self.request(redis::cmd("INFO").arg("server"), until).await
     }
 }
 

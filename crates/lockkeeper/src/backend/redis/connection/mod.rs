@@ -1,13 +1,12 @@
 //! One open connection: sends commands and runs scripts.
 //!
-//! [`handshake`] opens it, [`sharding`] finds out which names may share a script, and [`quarantine`] detects data loss.
+//! [`handshake`] opens it, and [`sharding`] finds out which names may share a script.
 //! A script call is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their
 //! callers.
 
 pub(super) mod admin;
 pub(super) mod batching;
 mod handshake;
-pub(super) mod quarantine;
 pub(super) mod sharding;
 
 use std::pin::pin;
@@ -20,7 +19,6 @@ use tokio::time::{Instant, timeout_at};
 
 use self::admin::note_keys;
 use self::batching::Batcher;
-use self::quarantine::Quarantine;
 use self::sharding::{ShardingProof, is_cross_slot};
 use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
@@ -52,7 +50,6 @@ pub(super) struct Connection {
     pub(super) server: Arc<Server>,
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) offset: ServerOffset,
-    pub(super) quarantine: Option<Quarantine>,
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
     batcher: Batcher,

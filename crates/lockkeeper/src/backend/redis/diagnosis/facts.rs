@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Cmd, cmd};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::connection::quarantine::Quarantine;
 use crate::backend::redis::connection::sharding::Sharding;
 use crate::backend::redis::connection::{Connection, admin};
 use crate::backend::redis::reply::{any_text, time_reply};
@@ -94,8 +93,6 @@ pub(super) struct ServerFacts {
     pub(super) clock_samples: Vec<ClockSample>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
-    /// The remaining time of the quarantine, or `None` if its record cannot be read.
-    pub(super) quarantine_left: Option<Duration>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
 }
@@ -106,12 +103,9 @@ impl ServerFacts {
         let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
         let info = ReplyFields::query(connection, &cmd("INFO")).await.unwrap_or_default();
         let is_cluster = hello.is("mode", "cluster") || info.is("cluster_enabled", "1");
-        let (mut cluster_info, mut quarantine_left, mut sentinels) = (None, None, None);
+        let (mut cluster_info, mut sentinels) = (None, None);
         if is_cluster {
             cluster_info = ReplyFields::query(connection, cmd("CLUSTER").arg("INFO")).await.ok();
-        }
-        if let (Some(quarantine), Some(run_id)) = (config.quarantine, info.text("run_id")) {
-            quarantine_left = Quarantine::left(connection, run_id, quarantine, Instant::now() + REPLY_TIMEOUT).await;
         }
         if let Some(configured) = config.sentinels() {
             sentinels = Some(SentinelSurvey::of(config, configured).await);
@@ -131,7 +125,6 @@ impl ServerFacts {
             info,
             is_cluster,
             run_ids,
-            quarantine_left,
             sentinels,
         })
     }

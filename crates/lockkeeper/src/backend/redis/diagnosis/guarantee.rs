@@ -5,14 +5,13 @@ use super::replication::stops_when_isolated;
 use crate::engine::diagnosis::Guarantee;
 
 #[cfg(all(test, repository))]
-pub(super) const IDS: [&str; 10] = [
+pub(super) const IDS: [&str; 9] = [
     MEMORY_ONLY.id,
     SYNCED_PERIODICALLY.id,
     SYNCED_ALWAYS.id,
     REPLICAS.id,
     GUARDED_REPLICAS.id,
     CONFIRMED_REPLICAS.id,
-    QUARANTINED.id,
     CLUSTER.id,
     QUORUM_OF_THREE.id,
     QUORUM_OF_FIVE.id,
@@ -69,13 +68,6 @@ const CONFIRMED_REPLICAS: Guarantee = Guarantee {
     deployment: "a master whose replicas all confirm each grant",
     promise: "a lock is exclusive until the guard's deadline, even across a failover to any of these replicas",
     breaks: "a replica added without raising replicas=, a replica that restarts empty, or node clocks that differ",
-};
-
-const QUARANTINED: Guarantee = Guarantee {
-    id: "PQ",
-    deployment: "one server or a master with replicas, with a quarantine",
-    promise: "a lock is exclusive until the guard's deadline, even after data loss or a failover",
-    breaks: "a client without the quarantine or with a longer lease, or an old master that still has clients",
 };
 
 const QUORUM_NODE: Guarantee = Guarantee {
@@ -148,8 +140,6 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
         QUORUM_NODE
     } else if is_confirmed {
         CONFIRMED_REPLICAS
-    } else if facts.config.quarantine.is_some() {
-        QUARANTINED
     } else if facts.known_replicas() > 0 {
         let is_guarded = stops_when_isolated(&facts.settings.0);
         if is_guarded { GUARDED_REPLICAS } else { REPLICAS }

@@ -9,7 +9,7 @@ use crate::engine::diagnosis::{Findings, counted};
 /// The highest `min-replicas-max-lag` with which an isolated master stops soon enough.
 const MAX_SAFE_LAG_SECS: u64 = 2;
 
-/// Checks whether missing replicas or a quarantine prevent grants.
+/// Checks whether missing replicas prevent grants.
 pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
     let connected = facts.connected_replicas().unwrap_or(0);
     let replicas = counted(connected, "connected replica");
@@ -27,24 +27,6 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
             .why("No lock can be acquired, and held locks expire because they cannot be renewed.")
             .remedy("Reconnect the replicas, or set replicas= in the URL to the number that the deployment has.");
     }
-    if let Some(quarantine) = facts.config.quarantine {
-        let found = format!("after data loss or a failover, no lock is granted for {quarantine:?} (quarantine)");
-        out.add(Note, "quarantine", &found)
-            .why("This prevents a second holder of a lost lock, but only if all clients use the quarantine.")
-            .remedy("Set the same quarantine in all clients, and use no lease that exceeds it.");
-    }
-    if facts.config.quarantine.is_some() && facts.quarantine_left.is_none() {
-        let found = "this user cannot read the record of the quarantine";
-        out.add(Serious, "quarantine-hidden", found)
-            .why("No lock can be acquired, because a data loss could not be detected.")
-            .remedy("Grant +info +getex ~lockkeeper_quarantine to this user.");
-    }
-    if let Some(left) = facts.quarantine_left.filter(|left| !left.is_zero()) {
-        let found = format!("the server is quarantined for another {} s", left.as_secs_f64().ceil());
-        out.add(Serious, "held-off", &found)
-            .why("The server is new, lost its data or was promoted. It grants no lock until earlier leases expire.")
-            .remedy("Wait, and find out why the server was replaced or restarted.");
-    }
 }
 
 /// Checks whether a failover can lead to two holders.
@@ -54,14 +36,12 @@ pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
         return;
     }
     let replicas = counted(known, "replica");
-    // With a quarantine, an unreplicated lock expires before the new master grants anything.
-    let is_unprotected = facts.config.quarantine.is_none();
-    if is_unprotected && confirming == 0 {
+    if confirming == 0 {
         let found = format!("a grant does not wait for the master's {replicas}");
         out.add(Warning, "unconfirmed-replicas", &found)
             .why("A promoted replica that missed a grant can grant the lock again while its holder is still working.")
             .remedy("Check fencing tokens where you write, keep leases short, or wait for all replicas (replicas=N).");
-    } else if is_unprotected && confirming < known {
+    } else if confirming < known {
         let found = format!("a grant waits for only {confirming} of the master's {replicas}");
         out.add(Warning, "not-all-confirm", &found)
             .why("If another replica is promoted, it can grant the lock again while its holder is still working.")

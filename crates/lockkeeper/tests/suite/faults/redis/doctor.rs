@@ -63,9 +63,9 @@ fn user(rules: &str) -> (RedisServer, String) {
 }
 
 #[test(wire)]
-async fn everything_works_on_one_server_and_no_quarantine_begins() {
+async fn everything_works_on_one_server() {
     let server = RedisServer::start();
-    let report = diagnose(&format!("{}?quarantine=1m", server.url())).await;
+    let report = diagnose(&server.url()).await;
     assert_healthy(&report);
     assert_eq!(with_verdict(&report, Verdict::Unsupported), [""; 0]);
     assert!(server.calls("ping").await > 0);
@@ -118,7 +118,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
 
-#[test(stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-getex"])]
+#[test(stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait"])]
 async fn a_missing_command_is_found_by_the_trial_that_needs_it(lacking: &'static str) {
     let (parameters, what, verdict, detail, id) = match lacking {
         "-subscribe" => ("", "signal", Verdict::Slow, "NOPERM", "no-signals"),
@@ -126,8 +126,7 @@ async fn a_missing_command_is_found_by_the_trial_that_needs_it(lacking: &'static
         "-publish" => ("", "signal", Verdict::Slow, "delivered no signal", "no-signals"),
         "-hdel -unlink" => ("", "mutex", Verdict::Fails, "releasing", "cannot-lock"),
         "-scan" => ("", "listing", Verdict::Forbidden, "'scan'", "permissions"),
-        "-wait" => ("?replicas=1", "mutex", Verdict::Forbidden, "'wait'", "permissions"),
-        _ => ("?quarantine=1m", "renewal", Verdict::Works, "", "quarantine-hidden"),
+        _ => ("?replicas=1", "mutex", Verdict::Forbidden, "'wait'", "permissions"),
     };
     let (server, url) = user(&format!("~* &* +@all {lacking}"));
     let report = diagnose(&(url + parameters)).await;

@@ -193,12 +193,7 @@ async fn a_server_without_hello_is_refused_for_that() {
 #[test(stores)]
 async fn a_missing_command_that_is_needed_is_named() {
     let lock = async |url: &str| Keeper::connect(url).await?.mutex("a").lock().await;
-    for (commands, parameters) in [
-        (&["TIME"], ""),
-        (&["EVALSHA"], ""),
-        (&["WAIT"], "?replicas=1"),
-        (&["INFO"], "?quarantine=1m"),
-    ] {
+    for (commands, parameters) in [(&["TIME"], ""), (&["EVALSHA"], ""), (&["WAIT"], "?replicas=1")] {
         let redis = ManagedRedis::start(Restriction::Renamed(commands)).await;
         assert_refused(lock(&format!("{}{parameters}", redis.url())).await, commands[0]);
     }
@@ -224,14 +219,6 @@ async fn confirmation_by_replicas_is_asked_of_a_server_that_checks_slots() {
     let keeper = Keeper::connect(&format!("{}?replicas=1", redis.url())).await.unwrap();
     let error = keeper.mutex("a").wait(PATIENCE).lock().await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
-}
-
-/// The proxy sends `INFO` to one server, which says nothing about the others.
-#[test(stores)]
-async fn a_quarantine_is_refused_behind_a_proxy() {
-    let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
-    let connected = Keeper::connect(&format!("{}?quarantine=1m", redis.url())).await;
-    assert_refused(connected, "several servers");
 }
 
 #[test(timed)]

@@ -208,27 +208,6 @@ fn the_guide_has_every_row() {
     }
 }
 
-/// A keeper starts a quarantine on a new server, but a diagnosis must not.
-#[test(long)]
-async fn a_quarantine_is_reported_and_not_begun() {
-    let server = RedisServer::start();
-    let url = format!("{}?quarantine=1m", server.url());
-    let report = diagnosis(&url).await;
-    assert_eq!(report.guarantee.unwrap().id, "PQ");
-    assert_eq!(severity(&report, "held-off"), Some(Severity::Serious), "{report:?}");
-    assert!(server.keys().await.is_empty(), "nothing is written");
-
-    let short = format!("{}?quarantine=1ms", server.url());
-    let keeper = crate::Keeper::connect(&short).await.unwrap();
-    let lease = crate::Lease::fixed(Duration::from_millis(1));
-    wait_until("the end of the quarantine", Duration::from_secs(20), async || {
-        let report = diagnosis(&short).await;
-        severity(&report, "held-off").map_or(Ok(()), |_| Err(ids(&report)))
-    })
-    .await;
-    drop((keeper, lease));
-}
-
 #[test(wire)]
 async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();

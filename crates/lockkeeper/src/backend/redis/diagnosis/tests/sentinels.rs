@@ -30,11 +30,6 @@ async fn the_sentinels_of_a_master_are_checked() {
     }
     assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, "P4");
 
-    // With a quarantine, unreplicated locks expire before a new master grants anything.
-    let report = diagnosis(&format!("{}?quarantine=30s", group.url())).await;
-    assert_eq!(severity(&report, "quarantine"), Some(Severity::Note), "{report:?}");
-    assert_eq!(severity(&report, "unconfirmed-replicas"), None, "{report:?}");
-
     // All replicas confirm, or some, or more than there are.
     let with = |replicas: u32| format!("{}?replicas={replicas}", group.url());
     let report = diagnosis(&with(2)).await;

@@ -6,4 +6,3 @@ mod confirmed;
 mod discovery;
 mod failover;
 mod permissions;
-mod quarantine;

@@ -24,7 +24,7 @@ async fn set_user(server: &RedisServer, rules: &str) {
 
 async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
     let url = group.url().replace("://", "://app:inside@");
-    let url = format!("{url}?replicas=1&quarantine=500ms&sentinel-login=app:inside");
+    let url = format!("{url}?replicas=1&sentinel-login=app:inside");
     let keeper = Keeper::connect(&url).await?;
     let mutex = keeper.mutex("name").lease(Lease::fixed(ms(500))).wait(SOON);
     let guard = mutex.lock().await?;
@@ -37,7 +37,7 @@ async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
 async fn each_permission_for_a_replicated_group_is_needed() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(1).start().await;
     let (master, sentinel) = (&group.nodes()[0], &group.sentinels()[0]);
-    let of_master = ["+role", "+wait", "+info", "+getex"];
+    let of_master = ["+role", "+wait"];
     let of_sentinel = "+sentinel|get-master-addr-by-name +subscribe +ping &+switch-master";
     set_user(sentinel, of_sentinel).await;
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
