@@ -18,9 +18,6 @@ pub(super) const CALL_LIMIT: Duration = Duration::from_secs(4);
 /// Short, so that the first renewal is soon.
 pub(super) const LEASE: Lease = Lease::renewed(Duration::from_secs(5));
 
-/// Short, so that a waiter which misses its signal still succeeds.
-pub(super) const RECHECK: Duration = Duration::from_millis(2_500);
-
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Two keepers, which stand for two processes.
@@ -39,10 +36,7 @@ impl Bench {
         marker: String,
     ) -> Result<Self, Error> {
         let log = Arc::new(TrialLog::new(marker));
-        let mut builder = builder
-            .record_process(false)
-            .recheck(RECHECK)
-            .unreachable_after(CALL_LIMIT);
+        let mut builder = builder.record_process(false).unreachable_after(CALL_LIMIT);
         builder.trial = Some(Arc::clone(&log));
         let (first, second) = try_join(builder.clone().connect(url), builder.connect(url)).await?;
         let bench = Self {

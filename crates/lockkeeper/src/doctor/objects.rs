@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join};
 use tokio::time::{Instant, sleep};
 
-use super::bench::{Bench, CALL_LIMIT, LEASE, RECHECK, Shortfall, TrialResult, failed, judged, spread};
+use super::bench::{Bench, CALL_LIMIT, LEASE, Shortfall, TrialResult, failed, judged, spread};
 use crate::engine::Layout;
 use crate::engine::diagnosis::{Trial, Verdict};
 use crate::error::{Error, rounded};
@@ -22,6 +22,9 @@ const QUEUEING_TIME: Duration = Duration::from_millis(200);
 
 /// A waiter without signals needs longer than this, because it retries once a second.
 const SLOW: Duration = Duration::from_millis(500);
+
+/// How long a waiter relies on its signal.
+const SIGNAL_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// Removes a semaphore even if the trial is killed.
 const PERMITS_TTL: Duration = Duration::from_secs(60);
@@ -113,14 +116,19 @@ async fn compete(bench: &Bench, what: &'static str, acquire: AcquireFn) -> Trial
             .map_err(failed("extending and releasing"))
     };
     let wait = async {
-        let release = call(false, CALL_LIMIT).await.map_err(failed("waiting"))?;
+        let acquired = match call(false, SIGNAL_LIMIT).await {
+            // If only the signal was missing, a new call finds the object free.
+            Err(error) if error.is_contention() => call(false, CALL_LIMIT - SIGNAL_LIMIT).await,
+            acquired => acquired,
+        };
+        let release = acquired.map_err(failed("waiting"))?;
         let woken = Instant::now();
         release.await.map_err(failed("extending and releasing"))?;
         Ok(woken)
     };
     let (released, woken) = try_join(release, wait).await?;
     let passing = woken - released;
-    if passing > RECHECK - SLOW && acquiring < RECHECK / 2 {
+    if passing > SIGNAL_LIMIT - SLOW && acquiring < SIGNAL_LIMIT / 2 {
         return Err(Shortfall(Verdict::Slow, NOT_WOKEN.to_owned()));
     }
     let (first, second) = (rounded(acquiring), rounded(passing));

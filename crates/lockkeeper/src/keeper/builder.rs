@@ -21,7 +21,7 @@ use crate::service::{HandoffBudget, Settings};
 ///
 /// let keeper = lockkeeper::Keeper::builder()
 ///     .unreachable_after(Duration::from_secs(3))
-///     .local_handoff(false)
+///     .record_process(false)
 ///     .embedded();
 /// # let _ = keeper;
 /// ```
@@ -33,7 +33,6 @@ pub struct KeeperBuilder {
     pub(super) flush: Option<Duration>,
     password: Option<Credentials>,
     credentials: Option<Arc<CredentialsSource>>,
-    pub(super) heartbeat: Option<Duration>,
     /// Chosen when connecting, because a builder can be cloned.
     pub(super) process: ProcessId,
     /// Set if the keeper runs the trials of a diagnosis.
@@ -56,45 +55,12 @@ impl KeeperBuilder {
     /// would only starve other processes.
     ///
     /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default. On etcd and ZooKeeper,
-    /// it serves at most 64 callers.
+    /// it serves at most 64 callers. With a budget of zero, every unlock releases the lock on the server.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {
             count: handoffs,
             time: time.min(Duration::from_secs(1)),
         };
-        self
-    }
-
-    /// Enables or disables local hand-off. It is enabled by default.
-    ///
-    /// Without it, every unlock releases the lock on the server.
-    pub fn local_handoff(mut self, on: bool) -> Self {
-        self.settings.handoff = if on {
-            HandoffBudget::default()
-        } else {
-            HandoffBudget {
-                count: 1,
-                time: Duration::ZERO,
-            }
-        };
-        self
-    }
-
-    /// Sets the maximum interval between a subscribed waiter's retries. The default is 30 seconds.
-    ///
-    /// This bounds the delay after a lost pub/sub message. A waiter without a working subscription retries every
-    /// second.
-    pub const fn recheck(mut self, interval: Duration) -> Self {
-        self.settings.recheck = interval;
-        self
-    }
-
-    /// Sets how often the keeper pings its pub/sub connection to Redis while callers wait.
-    ///
-    /// The reply must arrive within the same period, or the keeper reconnects. The default is 1 second. The value is
-    /// clamped to between 10 milliseconds and an hour.
-    pub fn heartbeat(mut self, period: Duration) -> Self {
-        self.heartbeat = Some(period.clamp(Duration::from_millis(10), Duration::from_secs(60 * 60)));
         self
     }
 

@@ -31,9 +31,4 @@ impl KeeperBuilder {
     pub(crate) const fn records_process(&self) -> bool {
         self.settings.records_process
     }
-
-    /// The period that [`heartbeat`](Self::heartbeat) has set.
-    pub(crate) const fn heartbeat_period(&self) -> Option<Duration> {
-        self.heartbeat
-    }
 }

@@ -35,9 +35,9 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// write, and the resource should reject terms lower than the highest it has seen.
 ///
 /// If the leader resigns, the next one takes over at once. If it crashes, the next one takes over when the lease
-/// expires (30 seconds by default). A candidate that misses the message retries at the next
-/// [recheck](crate::KeeperBuilder::recheck). After a **failover** to a replica that had not received the term, a second
-/// leader can be elected before the first one notices.
+/// expires (30 seconds by default). A candidate that misses the message retries after about 30 seconds. After a
+/// **failover** to a replica that had not received the term, a second leader can be elected before the first one
+/// notices.
 ///
 /// The waiting candidates of one process form a queue. Redis keeps no order between processes.
 ///
@@ -222,9 +222,9 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 
 /// Observes the leader of an [`Election`]. Like a watch channel, it yields only the latest state.
 ///
-/// A change is reported at once through pub/sub, or at the next [recheck](crate::KeeperBuilder::recheck) if the message
-/// is lost. A leader's crash is reported when its lease expires. A term that begins and ends between two reads is
-/// skipped. A re-elected leader is reported again, with its new term.
+/// A change is reported at once through pub/sub, or after about 30 seconds if the message is lost. A leader's crash is
+/// reported when its lease expires. A term that begins and ends between two reads is skipped. A re-elected leader is
+/// reported again, with its new term.
 ///
 /// On etcd and ZooKeeper, a watch reports the changes, and a crash is reported when the leader's session expires.
 ///

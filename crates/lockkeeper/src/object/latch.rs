@@ -153,9 +153,8 @@ impl CountDownLatch {
     /// Waits until the latch opens. A latch that was never set is open.
     ///
     /// Any number of callers may wait. Those in one process share a subscription, and send only periodic rechecks. A
-    /// lost message or a key deleted by hand is noticed at the next [recheck](crate::KeeperBuilder::recheck): within 30
-    /// seconds by default, or within a second while the subscription is down. [`remove`](Self::remove) wakes waiters at
-    /// once. An expired latch is noticed a second later.
+    /// lost message or a key deleted by hand is noticed after about 30 seconds, or after a second while the
+    /// subscription is down. [`remove`](Self::remove) wakes waiters at once. An expired latch is noticed a second later.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the latch is still closed at the [limit](Self::limit).

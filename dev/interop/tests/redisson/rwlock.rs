@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Lease, RwLock};
+use lockkeeper::{Error, Keeper, Lease, Polling, RwLock};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
@@ -149,21 +149,20 @@ async fn our_downgrade_wakes_javas_readers() {
     other.tell("write unlock rwlock-5").await;
 }
 
-/// Redisson's downgrade publishes nothing, so our reader enters at its next re-check.
+/// Redisson's downgrade publishes nothing, so our reader enters when it next asks.
 #[tokio::test]
 async fn javas_downgrade_lets_our_readers_in() {
     let java = stage().thread("rwlock-6");
-    let builder = Keeper::builder().recheck(seconds(1));
-    let keeper = builder.connect(&stage().server.url()).await.unwrap();
+    let keeper = stage().keeper().await;
     java.tell("write lock rwlock-6 60000").await;
     java.tell("read lock rwlock-6 60000").await;
     let lock = handle(&keeper, "rwlock-6");
     for refused in [lock.try_read().await.err(), lock.try_write().await.err()] {
         assert!(matches!(refused, Some(Error::Busy { .. })), "{refused:?}");
     }
-    let reading = lock.clone();
+    let reading = lock.clone().polling(Polling::every(seconds(1)));
     let waiting = tokio::spawn(async move { reading.read().await });
-    stage().waiting("read", "rwlock-6", 1).await;
+    wait_until("the reader", SOON, async || keeper.stats().waiting == 1).await;
     java.tell("write unlock rwlock-6").await;
     let guard = soon("a read lock by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();

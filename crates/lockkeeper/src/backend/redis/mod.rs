@@ -53,6 +53,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+#[cfg(repository)]
+pub(crate) use self::config::PING_INTERVAL;
 pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
 use self::connection::sharding::{Sharding, is_cross_slot};

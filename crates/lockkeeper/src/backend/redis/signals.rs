@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::config::PING_INTERVAL;
 use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
@@ -114,8 +115,7 @@ impl Subscriber {
     ///
     /// `demotions` is the server's count of demotions from before the connection was opened.
     async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
-        let period = self.server.config.heartbeat;
-        let mut next_heartbeat = Instant::now() + period;
+        let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
         self.refused.clear();
         self.dirty = self.wanted.keys().cloned().collect();
@@ -131,7 +131,7 @@ impl Subscriber {
             tokio::select! {
                 change = self.changes.recv() => self.apply(change?),
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
-                    next_heartbeat = Instant::now() + period;
+                    next_heartbeat = Instant::now() + PING_INTERVAL;
                     // A demoted server still replies and relays most messages, but the new master does not count its
                     // subscribers.
                     if demotions != self.server.demotions() {
@@ -189,7 +189,7 @@ impl Subscriber {
                 pushes.expected_unsubscribes.fetch_add(1, Ordering::AcqRel);
             }
         }
-        let until = Instant::now() + config.heartbeat;
+        let until = Instant::now() + PING_INTERVAL;
         let replies = connection.request_all(&commands, until).await.ok()?;
         pushes.had_traffic.store(true, Ordering::Release);
 

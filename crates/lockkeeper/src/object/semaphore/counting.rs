@@ -23,8 +23,8 @@ use crate::service::waiting::Polling;
 /// leased, unless you need to share an `RSemaphore`.
 ///
 /// The waiters of one process form a queue, but [`try_acquire`](Self::try_acquire) and other processes can overtake
-/// and starve them. A lost message delays a waiter until the next
-/// [recheck](crate::KeeperBuilder::recheck): up to 30 seconds by default, or a second while the subscription is down.
+/// and starve them. A lost message delays a waiter by about 30 seconds, or by a second while the subscription is
+/// down.
 ///
 /// # Failover
 /// Changes that the promoted replica had not received are lost.

@@ -109,10 +109,9 @@ impl RedisModel {
 
     /// Like [`keeper`](Self::keeper), with other options.
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: ModelOptions) -> Keeper {
-        let heartbeat = builder.heartbeat_period().unwrap_or(Duration::from_secs(1));
         link.keeper(builder, options.response_limit, |clock, process, runtime| {
             let engine = |server: &ModelServer| {
-                let signals = subscriptions::table(link, server, heartbeat, options.response_limit, &runtime);
+                let signals = subscriptions::table(link, server, options.response_limit, &runtime);
                 Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))
             };
             if !self.is_quorum {

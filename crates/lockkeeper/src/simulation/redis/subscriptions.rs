@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::server::ModelServer;
 use crate::backend::recipes::message::Message;
+use crate::backend::redis::PING_INTERVAL;
 use crate::engine::{Channel, Notice, SignalTable};
 use crate::service::OnDrop;
 use crate::simulation::network::{Call, CallKind, Link, pause};
@@ -64,22 +65,14 @@ impl Subscriber {
 struct Listener {
     link: Link,
     server: ModelServer,
-    heartbeat: Duration,
     response_limit: Duration,
 }
 
 /// Creates the table of a keeper's channels. A task keeps each of them subscribed.
-pub(super) fn table(
-    link: &Link,
-    server: &ModelServer,
-    heartbeat: Duration,
-    response_limit: Duration,
-    runtime: &Handle,
-) -> Arc<SignalTable> {
+pub(super) fn table(link: &Link, server: &ModelServer, response_limit: Duration, runtime: &Handle) -> Arc<SignalTable> {
     let listener = Arc::new(Listener {
         link: link.clone(),
         server: server.clone(),
-        heartbeat,
         response_limit,
     });
     SignalTable::with_tasks(runtime, move |channel| Arc::clone(&listener).listen(channel).boxed())
@@ -134,7 +127,7 @@ impl Listener {
         let node = self.server.node();
         loop {
             self.link.disconnected(node).await;
-            if self.link.network().is_stopped(node) || timeout(self.heartbeat, self.link.connected(node)).await.is_err()
+            if self.link.network().is_stopped(node) || timeout(PING_INTERVAL, self.link.connected(node)).await.is_err()
             {
                 return;
             }

@@ -60,6 +60,14 @@ impl Mishap {
         }
     }
 
+    /// Whether a waiter may get no signal for a change, whichever call this strikes.
+    pub(crate) const fn may_hide_a_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Call(Fault::Partition(_)) | Self::DataLoss | Self::ClockForward(_)
+        )
+    }
+
     fn of_the_network() -> Self {
         // Within the time limit, just beyond it, around a lease, and far beyond.
         let delay = || {

@@ -9,7 +9,7 @@ use super::exhaustive::{long_hold, partitions_after_slow_replies};
 use super::guard::NAMES;
 use super::plan::{Mishap, Plan};
 use super::run::run;
-use super::scenario::{Defect, LEASE, Meddler, NEVER, Object, Scenario, Store};
+use super::scenario::{Defect, LEASE, Meddler, Object, Scenario, Store};
 
 const MAX_RUNS: u64 = 2_000;
 
@@ -80,10 +80,11 @@ fn a_settle_that_does_nothing_is_found() {
 #[test]
 fn waiting_for_signals_alone_is_found() {
     let defect = Defect::Redis(RedisDefect::OmitsTimeLeft);
-    assert!(is_found(Violation::StillWaiting, || Scenario {
-        recheck: NEVER,
-        ..with_defect(Store::Redis, Object::FencedMutex, defect)
-    }));
+    assert!(is_found(Violation::StillWaiting, || with_defect(
+        Store::Redis,
+        Object::FencedMutex,
+        defect
+    )));
 }
 
 #[test]

@@ -134,7 +134,6 @@ pub(crate) struct Scenario {
     pub(crate) latencies: Vec<Duration>,
     /// The time of the hand-off budget, if it is not the default.
     pub(crate) handoff_time: Option<Duration>,
-    pub(crate) recheck: Duration,
     pub(crate) defect: Option<Defect>,
     pub(crate) meddler: Option<Meddler>,
 }
@@ -151,7 +150,6 @@ impl Scenario {
             script: None,
             latencies: vec![ms(1)],
             handoff_time: None,
-            recheck: Duration::from_secs(5),
             defect: None,
             meddler: None,
         }
@@ -166,12 +164,10 @@ impl Scenario {
             callers_per_client: fastrand::usize(1..=3),
             latencies: Vec::from_iter((0..distances).map(|_| ms(fastrand::u64(1..=max_latency)))),
             handoff_time: one_of([None, Some(ms(8))]),
-            // Without faults no signal is lost, so no waiter may depend on this timer.
-            recheck: NEVER,
             ..Self::new(store, object)
         };
         if fastrand::u8(..10) > 0 {
-            (scenario.plan, scenario.recheck) = (Plan::random(store, object), ms(one_of([1_000, 5_000])));
+            scenario.plan = Plan::random(store, object);
         }
         scenario
     }

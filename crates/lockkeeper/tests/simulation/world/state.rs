@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use lockkeeper::simulation::{Fault, Link, Network};
+use lockkeeper::simulation::{CallKind, Fault, Link, Network};
 use lockkeeper::{Error, Keeper};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::time::sleep;
@@ -15,10 +15,12 @@ use super::guard::NAMES;
 use super::plan::{Mishap, Plan};
 use super::scenario::{LEASE, NEVER, Scenario, ms, one_of};
 use super::stores::{Servers, Victims};
+use crate::fixture::RECHECK;
 
 /// The longest that a call may take after the last fault has ended, although the other callers keep contending.
 ///
-/// It covers the lease of a crashed holder, the grace periods of crashed waiters, and a recheck after a lost signal.
+/// It covers the lease of a crashed holder and the grace periods of crashed waiters. It is shorter than a recheck, so
+/// a waiter that needs one is found, unless a fault may have hidden a change from it.
 pub(crate) const PROGRESS_BOUND: Duration = Duration::from_secs(20);
 
 /// For how long after its end a fault may still fail a call or a hold.
@@ -57,6 +59,8 @@ pub(crate) struct FaultRecord {
     pub(crate) end: Duration,
     /// The same, without the requests that are still on their way.
     pub(crate) outages_end: Duration,
+    /// When the waiters recheck after the last fault that may have hidden a change from them.
+    rechecked: Duration,
     pub(crate) has_crash: bool,
     /// Whether a request ran again after its reply. Its client cannot know that.
     pub(crate) has_late_copy: bool,
@@ -126,9 +130,7 @@ impl World {
         let mut clients = self.clients.borrow_mut();
         let alive = clients[place].take().filter(|client| !client.link.is_crashed());
         let client = alive.unwrap_or_else(|| {
-            let mut builder = Keeper::builder()
-                .unreachable_after(NEVER)
-                .recheck(self.scenario.recheck);
+            let mut builder = Keeper::builder().unreachable_after(NEVER);
             if let Some(time) = self.scenario.handoff_time {
                 builder = builder.handoff_budget(time, 4_000);
             }
@@ -186,6 +188,9 @@ impl World {
             faults.end = faults.end.max(call.at + mishap.duration().max(faults.stepped_back));
             if !matches!(mishap, Mishap::Call(Fault::DelayRequest(_) | Fault::Repeat(_))) {
                 faults.outages_end = faults.outages_end.max(call.at + mishap.duration());
+            }
+            if call.kind == CallKind::Signal || mishap.may_hide_a_change() {
+                faults.rechecked = faults.end + RECHECK;
             }
             match mishap {
                 Mishap::Call(fault) => return Some(fault),
@@ -264,7 +269,10 @@ impl World {
     ) -> Result<T, Finding> {
         let called = self.now();
         let waited = || {
-            let undisturbed_from = called.max(self.faults().end).max(self.delayed_until.get());
+            let faults = self.faults();
+            let undisturbed_from = called
+                .max(faults.end.max(faults.rechecked))
+                .max(self.delayed_until.get());
             self.now().saturating_sub(undisturbed_from)
         };
         let overdue = async {

@@ -11,11 +11,10 @@ use crate::fixture::{ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-/// With an infinite re-check interval, only signals wake a waiter.
+/// These waiters would ask again by themselves only after the test has failed.
 #[test(on = STAGES.shared_layer())]
-async fn a_recheck_without_end_is_one(stage: Stage) {
-    let patient = || stage.keeper_from(Keeper::builder().recheck(Duration::MAX));
-    let (holder, waiter) = (patient().await, patient().await);
+async fn signals_alone_wake_waiters(stage: Stage) {
+    let (holder, waiter) = (stage.keeper().await, stage.keeper().await);
     let mutex = holder.mutex("seat").lock().await.unwrap();
     let fair = holder.fair_mutex("fair").lock().await.unwrap();
     let latch = holder.latch("latch");

@@ -20,6 +20,9 @@ use crate::connect::{ConnectOptions, authority};
 use crate::engine::StepError;
 use crate::engine::trial_log::TrialLog;
 
+/// How often a subscribed connection is pinged, and how long the reply may take.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The servers that a URL names.
 #[derive(Debug)]
 pub(crate) enum Deployment {
@@ -80,8 +83,6 @@ pub(crate) struct RedisConfig {
     pub(crate) options: ConnectOptions,
     /// The keeper that uses this configuration.
     pub(crate) process: ProcessId,
-    /// How often the signal connection is pinged while callers wait, and how long the reply may take.
-    pub(crate) heartbeat: Duration,
     /// Set for a node of a quorum: how long its votes are ignored after a restart.
     pub(super) quorum_quarantine: Option<Duration>,
     /// Whether this node of a quorum loses no write in a crash.
@@ -109,7 +110,6 @@ impl RedisConfig {
     /// Makes the connections report to `log`.
     pub(crate) fn prepare_for_trial(&mut self, log: &Arc<TrialLog>) {
         self.trial = Some(Arc::clone(log));
-        self.heartbeat = url::DEFAULT_HEARTBEAT;
     }
 
     /// Returns the configuration for another server of the same deployment. It keeps the driver's TLS settings.

@@ -14,11 +14,6 @@ impl RedisConfig {
         self
     }
 
-    pub(crate) fn with_heartbeat(mut self, period: Duration) -> Self {
-        self.heartbeat = period;
-        self
-    }
-
     fn login(&self) -> (Option<&str>, Option<&str>) {
         let login = &self.options.login;
         (login.user.as_deref(), login.password.as_deref())

@@ -19,8 +19,6 @@ const DEFAULT_PORT: u16 = 6379;
 
 const DEFAULT_SENTINEL_PORT: u16 = 26379;
 
-pub(super) const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(1);
-
 /// Slightly longer than the default lease.
 const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
 
@@ -150,7 +148,6 @@ impl RedisConfig {
             sentinels: None,
             options,
             process: ProcessId::default(),
-            heartbeat: DEFAULT_HEARTBEAT,
             quorum_quarantine: parameters.time("quarantine")?,
             durable: parameters.flag("durable")?,
             of_cluster: false,

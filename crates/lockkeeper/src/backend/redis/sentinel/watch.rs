@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
+use crate::backend::redis::config::PING_INTERVAL;
 use crate::backend::redis::reply::text;
 use crate::base::backoff::Backoff;
 use crate::base::lock;
@@ -88,7 +89,7 @@ impl Sentinels {
         let mut driver = timeout(self.query_limit(), subscribing).await.ok()??;
         // The client missed any announcement that was published before it subscribed.
         self.recheck.notify_one();
-        while timeout(self.config.heartbeat, disconnected.notified()).await.is_err() {
+        while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
             let reply = timeout(self.query_limit(), driver.multiplexed.send_packed_command(&cmd("PING"))).await;
             if !matches!(reply, Ok(Ok(_))) {
                 break;

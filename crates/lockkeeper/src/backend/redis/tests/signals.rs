@@ -5,6 +5,7 @@ use std::time::Instant;
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use super::*;
+use crate::backend::redis::PING_INTERVAL;
 use crate::engine::{Channel, Subscription};
 
 async fn live(channel: &Channel) {
@@ -78,19 +79,16 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
 
 #[test(timed)]
 async fn probes_are_sent_only_while_a_caller_waits() {
-    let stage = Stage::on(RedisServer::start(), |config| {
-        config.with_heartbeat(Duration::from_millis(20))
-    })
-    .await;
+    let stage = Stage::on(RedisServer::start(), |config| config).await;
     let subscription = subscribed(&stage, "a").await;
-    wait_until("three probes", PATIENCE, async || stage.server.calls("ping").await >= 3).await;
-    // A probe that takes longer than this short heartbeat replaces the connection.
+    wait_until("two probes", PATIENCE, async || stage.server.calls("ping").await >= 2).await;
+    // A probe that takes longer than a heartbeat replaces the connection.
     live(subscription.channel()).await;
     drop(subscription);
     channels_become(&stage, &[]).await;
     let before = stage.server.calls("ping").await;
-    // An absence cannot be awaited, so sleep for more than a dozen heartbeats.
-    tokio::time::sleep(Duration::from_millis(250)).await;
+    // An absence cannot be awaited, so sleep for more than two heartbeats.
+    tokio::time::sleep(PING_INTERVAL * 5 / 2).await;
     assert_eq!(stage.server.calls("ping").await, before);
     let subscription = subscribed(&stage, "b").await;
     is_delivered(&stage, subscription.channel()).await;
@@ -101,8 +99,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
 async fn a_half_dead_link_is_noticed_and_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let heartbeat = Duration::from_millis(100);
-    let stage = Stage::through(server, &proxy.url(), |config| config.with_heartbeat(heartbeat)).await;
+    let stage = Stage::through(server, &proxy.url(), |config| config).await;
     let subscription = subscribed(&stage, "a").await;
     let channel = subscription.channel();
     is_delivered(&stage, channel).await;
@@ -113,7 +110,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     hole.fired().await;
     changed(channel, seen).await;
     wait_until("the channel to be doubted", PATIENCE, async || !channel.is_live()).await;
-    assert!(began.elapsed() < heartbeat * 30, "{:?}", began.elapsed());
+    assert!(began.elapsed() < PING_INTERVAL * 3, "{:?}", began.elapsed());
     hole.remove();
     live(channel).await;
     is_delivered(&stage, channel).await;

@@ -125,7 +125,7 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
         (Keeper::builder(), 1500),
         (Keeper::builder().handoff_budget(ms(1), 4000), 1000),
         (Keeper::builder().handoff_budget(secs(1), 5), 5),
-        (Keeper::builder().local_handoff(false), 1),
+        (Keeper::builder().handoff_budget(ms(0), 0), 1),
     ];
     for (builder, expected) in budgets {
         let turns = Turns::new(layout, builder, long_lease());

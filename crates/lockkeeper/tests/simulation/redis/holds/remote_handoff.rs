@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use lockkeeper::{Error, HoldState, Layout, Lease, Mutex, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -220,7 +220,9 @@ async fn a_handoff_message_lost_with_its_connection_costs_two_round_trips() {
 #[test(paused)]
 async fn a_stale_handoff_message_is_ignored() {
     let (bed, guard) = held().await;
-    let client = bed.client_from(Keeper::builder().recheck(ms(50)));
+    let client = bed.client();
+    // The waiter asks again when the lease that it has seen ends.
+    bed.server().expire(NAME, Some(ms(50)));
     let waiter = enqueue(&bed, &client.mutex(NAME)).await;
     let slow = client.link.on(Matcher::signals().containing("granted")).hold_replies();
     guard.unlock().await.unwrap();

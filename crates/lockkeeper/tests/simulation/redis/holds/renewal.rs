@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Mutex, MutexGuard, Scope, Unlocked};
+use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Mutex, MutexGuard, Scope, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::trusted;
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, locking, ms, renewals, secs, spawn, timed};
+use crate::fixture::{Bed, Client, LAYOUTS, RECHECK, ROUND_TRIP, locking, ms, renewals, secs, spawn, timed};
 
 const LEASE: Duration = ms(1500);
 const PERIOD: Duration = ms(500);
@@ -114,7 +114,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let bed = Bed::new(layout);
-    let client = bed.client_from(Keeper::builder().local_handoff(false));
+    let client = bed.client();
     let cycles = async |task: u64| {
         let mutex = client.mutex(&format!("fast:{task}"));
         let mutex = mutex.lease(Lease::renewed(ms(90))).margin(ms(2));
@@ -176,13 +176,13 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
 async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
     let bed = Bed::new(layout);
     bed.server().occupy("stepped", layout, Some(secs(3600)));
-    let waiting = locking(&bed.client_from(Keeper::builder().recheck(ms(200))).mutex("stepped"));
+    let waiting = locking(&bed.client().mutex("stepped"));
     bed.somebody_listens("stepped").await;
     bed.server().remove("stepped");
     let (guard, waited) = timed(waiting).await;
     drop(guard.unwrap().unwrap());
     // The pause has up to a tenth of jitter.
-    let recheck = if layout == Layout::Plain { ms(100) } else { ms(200) };
+    let recheck = if layout == Layout::Plain { ms(100) } else { RECHECK };
     assert!(
         (recheck..=recheck * 11 / 10 + ROUND_TRIP).contains(&waited),
         "{waited:?}"

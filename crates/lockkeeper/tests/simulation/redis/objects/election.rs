@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::{bed, nothing_is_left_of};
-use crate::fixture::{ROUND_TRIP, acquires, ms, releases, soon, spawn, timed};
+use crate::fixture::{RECHECK, ROUND_TRIP, acquires, ms, releases, soon, spawn, timed};
 
 #[test(paused)]
 async fn a_lost_reply_costs_no_term() {
@@ -49,21 +49,21 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
 
 #[test(paused)]
 async fn a_lost_message_costs_one_recheck() {
-    let (bed, recheck) = (bed(), ms(600));
-    let client = bed.client_from(Keeper::builder().recheck(recheck));
+    let bed = bed();
+    let client = bed.client();
     let leadership = bed.client().election("unheard").campaign().await.unwrap();
     let mut observation = client.election("unheard").observe();
     assert_eq!(observation.changed().await.unwrap().unwrap().term, leadership.token());
     let observing = spawn(async move { observation.changed().await });
     bed.somebody_listens("unheard").await;
     bed.server().remove("unheard");
-    assert_eq!(soon("the vacancy", observing).await.unwrap(), Ok(None));
+    assert_eq!(timed(observing).await.0.unwrap(), Ok(None));
     let [.., before, last] = &*client.link.calls(&Matcher::requests()) else {
         panic!("fewer than two queries")
     };
     // A pause has up to a tenth of jitter.
     let pause = last.at - before.at - ROUND_TRIP;
-    assert!((recheck..=recheck + recheck / 10).contains(&pause), "{pause:?}");
+    assert!((RECHECK..=RECHECK + RECHECK / 10).contains(&pause), "{pause:?}");
 }
 
 #[test(paused)]

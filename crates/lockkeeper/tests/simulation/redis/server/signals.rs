@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{Error, Keeper, Layout, Lease, MutexGuard, Polling};
+use lockkeeper::{Error, Layout, Lease, MutexGuard, Polling};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -199,7 +199,7 @@ async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     let bed = Bed::new(layout);
-    let clients = [(); 2].map(|()| bed.client_from(Keeper::builder().recheck(secs(3600))));
+    let clients = [(); 2].map(|()| bed.client());
     let work = join_all((0..8).map(async |task| {
         for _ in 0..15 {
             let guard = clients[task % 2].mutex("killed").lock().await.unwrap();

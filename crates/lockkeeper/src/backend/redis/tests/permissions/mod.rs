@@ -175,9 +175,7 @@ async fn each_base_permission_is_needed() {
         trial.admin(&["SCRIPT", "FLUSH"]).await;
         trial.admin(&["ACL", "LOG", "RESET"]).await;
         let keeper = Keeper::start();
-        // A reply that takes longer than the heartbeat ends the connection, and then no `UNSUBSCRIBE` is sent.
-        let heartbeat = Duration::from_millis(if *command == "ping" { 10 } else { 2_000 });
-        let config = RedisConfig::from_url(&url).unwrap().with_heartbeat(heartbeat);
+        let config = RedisConfig::from_url(&url).unwrap();
         let connected = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone()).await;
         if let Ok(engine) = &connected {
             let target = trial.target(&MUTEX, "base");

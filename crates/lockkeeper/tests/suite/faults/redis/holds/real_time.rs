@@ -103,8 +103,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
 #[test(multi_thread, long = LAYOUTS)]
 async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
     let bed = Bed::recorded(layout);
-    let builder = Keeper::builder().local_handoff(false);
-    let keeper = builder.connect(&bed.proxy().url()).await.unwrap();
+    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.

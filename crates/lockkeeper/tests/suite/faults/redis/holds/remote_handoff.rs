@@ -1,7 +1,5 @@
 //! Remote hand-off of a mutex through real scripts and subscriptions. The simulation has its faults and its timing.
 
-use std::time::Duration;
-
 use futures_util::{FutureExt, StreamExt};
 use lockkeeper::{Keeper, Layout};
 use lockkeeper_testkit::{Proxy, ReplicatedGroup, wait_until};
@@ -13,9 +11,6 @@ use crate::fixture::{Bed, SOON, soon};
 
 const NAME: &str = "baton";
 
-/// A waiter that misses a heartbeat leaves the queue.
-const NO_HEARTBEAT: Duration = Duration::from_secs(3600);
-
 /// The release skips a waiter whose connection has closed. The next one needs only the message.
 #[test(multi_thread, wire)]
 async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
@@ -26,7 +21,7 @@ async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
     };
     let doomed = Proxy::start(bed.server().address());
     let dead = Keeper::connect(&doomed.url()).await.unwrap();
-    let (first, last) = (bed.direct().await, bed.behind_proxy_beating(NO_HEARTBEAT).await);
+    let (first, last) = (bed.direct().await, bed.behind_proxy().await);
     let guard = first.mutex(NAME).lock().await.unwrap();
     let buried = locking(&dead.mutex(NAME));
     queued(1).await;
@@ -82,8 +77,7 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     };
     let endpoint = Proxy::start(old.address());
     let first = Keeper::connect(&endpoint.url()).await.unwrap();
-    let left_behind = Keeper::builder().heartbeat(NO_HEARTBEAT);
-    let left_behind = left_behind.connect(&old.url()).await.unwrap();
+    let left_behind = Keeper::connect(&old.url()).await.unwrap();
     let queue = format!("lockkeeper_queue:{{{NAME}}}");
     let queued = async |count: usize| {
         wait_until("the expected length of the replicated queue", SOON, async || {

@@ -27,7 +27,7 @@ struct Listening {
 impl Listening {
     async fn on(bed: &Bed, name: &str) -> Self {
         let holder = bed.direct().await;
-        let waiter = bed.behind_proxy_beating(Duration::from_millis(250)).await;
+        let waiter = bed.behind_proxy().await;
         let guard = bed.mutex(&holder, name).lock().await.unwrap();
         let waiting = locking(&bed.mutex(&waiter, name).wait(Duration::from_secs(60)));
         bed.somebody_listens(name).await;

@@ -14,7 +14,7 @@ use crate::fixture::{Bed, SOON, ends_on_time, soon};
 async fn a_failed_subscription_does_not_poison_the_name() {
     let bed = Bed::new(Layout::Redisson);
     let holder = bed.direct().await;
-    let waiter = bed.behind_proxy_beating(Duration::from_millis(150)).await;
+    let waiter = bed.behind_proxy().await;
     let guard = bed.mutex(&holder, "poison").lock().await.unwrap();
     // The heartbeat times out, so the connection is dropped with its subscription unconfirmed.
     let stuck = bed.proxy().on(Matcher::command("SUBSCRIBE")).black_hole();

@@ -24,11 +24,10 @@ async fn site() -> Site {
 }
 
 async fn try_connect(url: &str) -> Result<Keeper, Error> {
-    let builder = Keeper::builder().recheck(HOUR);
-    builder.connect(&with_parameters(url, "connect-limit=20s")).await
+    Keeper::connect(&with_parameters(url, "connect-limit=20s")).await
 }
 
-/// A keeper that sends no heartbeat during a test, and whose waiters do not ask again by themselves.
+/// A keeper that sends no heartbeat during a test.
 async fn quiet(url: &str) -> Keeper {
     try_connect(&with_parameters(url, "session-timeout=2h")).await.unwrap()
 }
