@@ -24,8 +24,6 @@ pub enum ObjectKind {
     FencedMutex,
     /// [`Keeper::fair_mutex`](crate::Keeper::fair_mutex).
     FairMutex,
-    /// [`Keeper::multi_mutex`](crate::Keeper::multi_mutex).
-    MultiMutex,
     /// [`Keeper::job_lock`](crate::Keeper::job_lock).
     JobLock,
     /// [`Keeper::rwlock`](crate::Keeper::rwlock).
@@ -54,7 +52,6 @@ impl ObjectKind {
             Self::Mutex
             | Self::FencedMutex
             | Self::FairMutex
-            | Self::MultiMutex
             | Self::JobLock
             | Self::RwLock
             | Self::Semaphore
@@ -69,7 +66,6 @@ impl ObjectKind {
             Self::Mutex => "mutex",
             Self::FencedMutex => "fenced mutex",
             Self::FairMutex => "fair mutex",
-            Self::MultiMutex => "multi mutex",
             Self::JobLock => "job lock",
             Self::RwLock => "read-write lock",
             Self::Semaphore => "semaphore",

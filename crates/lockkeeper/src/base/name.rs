@@ -79,13 +79,6 @@ impl Name {
         }
     }
 
-    /// A display name for a set of names with one prefix. It is unique to the set, and never used as a key.
-    pub(crate) fn joined(names: &[Self]) -> Self {
-        let text = |name: &Self| name.as_str().replace('\\', "\\\\").replace(',', "\\,");
-        let list = names.iter().map(text).collect::<Vec<_>>().join(", ");
-        Self::from_parts(names.first().map_or("", Self::prefix), &list)
-    }
-
     /// The name as its user knows it, without the prefix.
     pub(crate) fn as_str(&self) -> &str {
         &self.stored[self.prefix_bytes..]
@@ -232,8 +225,6 @@ mod tests {
         assert_eq!(format!("{name} {name:?}"), "order:1 \"order:1\"");
         let tagged = shop.name("{orders}:42").unwrap();
         assert_eq!(tagged.prefixed("x"), "x:shop:{orders}:42");
-        let both = Name::joined(&[name, tagged]);
-        assert_eq!((both.prefix(), both.as_str()), ("shop:", "order:1, {orders}:42"));
     }
 
     #[test]

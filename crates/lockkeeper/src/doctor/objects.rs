@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join};
 use tokio::time::{Instant, sleep};
 
-use super::bench::{Bench, CALL_LIMIT, LEASE, Shortfall, TrialResult, failed, judged, spread};
+use super::bench::{Bench, CALL_LIMIT, LEASE, Shortfall, TrialResult, failed, judged};
 use crate::engine::Layout;
 use crate::engine::diagnosis::{Trial, Verdict};
 use crate::error::{Error, rounded};
@@ -64,12 +64,11 @@ macro_rules! acquiring {
     };
 }
 
-const OBJECTS: [(&str, AcquireFn); 11] = [
+const OBJECTS: [(&str, AcquireFn); 10] = [
     ("mutex", acquiring!(mutex, lock)),
     ("plain mutex", acquiring!(mutex(Layout::Plain), lock)),
     ("fenced mutex", acquiring!(fenced_mutex, lock)),
     ("fair mutex", acquiring!(fair_mutex, lock)),
-    ("multi mutex", multi_mutex),
     ("job lock", job_lock),
     ("read-write lock", rwlock),
     (SEMAPHORE, semaphore),
@@ -144,27 +143,6 @@ fn timed(longest: Duration, detail: String) -> TrialResult {
     } else {
         Err(Shortfall(Verdict::Slow, detail))
     }
-}
-
-fn multi_mutex(call: Competitor<'_>) -> Acquiring<'_> {
-    Box::pin(async move {
-        let mut names = spread(call.name);
-        // A proxy that routes by the first key stores all names on one shard, and leaves them free on the others.
-        while !call.is_first && call.wait.is_zero() && names.len() > 1 {
-            match call.keeper.multi_mutex(names.pop()).lease(LEASE).try_lock().await {
-                Err(error) if error.is_contention() => {}
-                acquired => return releasing!(acquired?),
-            }
-        }
-        releasing!(
-            call.keeper
-                .multi_mutex(names)
-                .lease(LEASE)
-                .wait(call.wait)
-                .lock()
-                .await?
-        )
-    })
 }
 
 fn job_lock(call: Competitor<'_>) -> Acquiring<'_> {

@@ -49,8 +49,6 @@ pub(crate) enum Cause {
     Refused(Refusal, String),
     /// The name holds another kind of object.
     WrongKind(ObjectKind),
-    /// Like `WrongKind`, for the member of a multi mutex at this index.
-    WrongMember(usize, ObjectKind),
     /// The step ran, but too few replicas confirmed it in time.
     Unconfirmed { confirmed: u32, wanted: u32 },
     /// A node of a quorum has restarted, and votes again after `left`. Only the quorum sees this.
@@ -146,7 +144,7 @@ impl StepError {
             Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Backlog => true,
             Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => true,
             Cause::Refused(refusal, _) => refusal.is_transient(),
-            Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
+            Cause::WrongKind(_) | Cause::NotHeld | Cause::Tls(..) => false,
             Cause::Unconfirmed { .. } | Cause::Lease(_) | Cause::ResultLost => false,
             Cause::NoQuorum(none) => may_find_a_quorum(&none.nodes, none.needed),
         }
@@ -154,19 +152,13 @@ impl StepError {
 
     /// Converts to the public error, after the last retry.
     pub(crate) fn into_error(self, doing: &'static str, target: &Target) -> Error {
-        match self.cause {
-            Cause::WrongMember(member, _) => {
-                let spec = target.spec.member.unwrap_or(target.spec);
-                self.into_error_of(doing, target.name_of(member), spec.kind)
-            }
-            _ => self.into_error_of(doing, &target.name, target.spec.kind),
-        }
+        self.into_error_of(doing, &target.name, target.spec.kind)
     }
 
     /// Like [`into_error`](Self::into_error), for a step that has a name but no target.
     pub(crate) fn into_error_of(self, doing: &'static str, name: &Name, wanted: ObjectKind) -> Error {
         match self.cause {
-            Cause::WrongKind(found) | Cause::WrongMember(_, found) => Error::WrongKind {
+            Cause::WrongKind(found) => Error::WrongKind {
                 name: name.to_string(),
                 wanted,
                 found,
@@ -190,11 +182,11 @@ impl StepError {
         };
         match self.cause {
             Cause::Unreachable(detail) => unreachable(detail),
-            Cause::WrongKind(found) | Cause::WrongMember(_, found) => unreachable(found.to_string()),
+            Cause::WrongKind(found) => unreachable(found.to_string()),
             Cause::NoReply(missing, silence) => unreachable(no_reply(&missing, silence)),
             Cause::Backlog => unreachable("too slow: earlier requests of this keeper are still queued".to_owned()),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
-            Cause::Revoked => unreachable("the attempt was rolled back after a part of it was granted".to_owned()),
+            Cause::Revoked => unreachable("the attempt was cancelled before its request was sent".to_owned()),
             Cause::ResultLost => {
                 unreachable("the reply was lost, and the session ended before the result could be read".to_owned())
             }

@@ -160,15 +160,13 @@ pub(crate) struct Renew {
 pub(crate) enum Acquired {
     /// Granted. A retry gets the same tokens.
     Granted { first_token: u64, block: u32 },
-    /// All members were granted, each with a token of its own, in their order.
-    GrantedAll { tokens: Box<[u64]> },
-    /// Granted for as long as the session lasts, with the first token of a block for each name.
+    /// Granted for as long as the session lasts.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
     )]
     InSession {
-        tokens: Box<[u64]>,
+        first_token: u64,
         block: u32,
         /// When the lease began. The engine enforces it in this process, and restarts it with each reply.
         since: Moment,
@@ -195,8 +193,6 @@ pub(crate) struct Busy {
     pub(crate) time_left: Option<u64>,
     /// A waiter must retry within this many milliseconds, even without a signal. `None` if `time_left` is enough.
     pub(crate) retry_after: Option<u64>,
-    /// The index of the busy member; 0 for an object without members.
-    pub(crate) member: usize,
 }
 
 impl Busy {
@@ -204,7 +200,6 @@ impl Busy {
         Self {
             time_left,
             retry_after: None,
-            member: 0,
         }
     }
 }

@@ -39,9 +39,8 @@ pub(crate) use locking::{
 };
 pub use object::Layout;
 pub(crate) use object::{
-    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
-    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, Support, Target, WRITER, all_specs, job_lock_in,
-    mutex_in,
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MUTEX, ObjectSpec, OwnerIds,
+    PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, Support, Target, WRITER, all_specs, job_lock_in, mutex_in,
 };
 pub(crate) use operation::{
     Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,

@@ -28,10 +28,6 @@ pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::InOrder,
     ..ObjectSpec::new(ObjectKind::FairMutex)
 };
-pub(crate) static MULTI_MUTEX: ObjectSpec = ObjectSpec {
-    member: Some(&MUTEX),
-    ..ObjectSpec::new(ObjectKind::MultiMutex)
-};
 pub(crate) static JOB_LOCK: ObjectSpec = ObjectSpec::new(ObjectKind::JobLock);
 pub(crate) static PLAIN_JOB_LOCK: ObjectSpec = ObjectSpec {
     layout: Layout::Plain,
@@ -58,7 +54,7 @@ pub(crate) static BARRIER: ObjectSpec = ObjectSpec::new(ObjectKind::Barrier);
 
 /// The specs of all objects.
 pub(crate) fn all_specs() -> impl Iterator<Item = &'static ObjectSpec> {
-    let mutexes = [&MUTEX, &PLAIN_MUTEX, &FENCED_MUTEX, &FAIR_MUTEX, &MULTI_MUTEX];
+    let mutexes = [&MUTEX, &PLAIN_MUTEX, &FENCED_MUTEX, &FAIR_MUTEX];
     let locks = [&JOB_LOCK, &PLAIN_JOB_LOCK, &READER, &WRITER];
     let others = [&SEMAPHORE, &COUNTING_SEMAPHORE, &ELECTION, &LATCH, &BARRIER];
     mutexes.into_iter().chain(locks).chain(others)
@@ -88,8 +84,6 @@ pub(crate) struct ObjectSpec {
     pub(crate) owner_ids: OwnerIds,
     pub(crate) local_callers: LocalCallers,
     pub(crate) server_queue: ServerQueue,
-    /// The spec of each member, if the object is several objects held together.
-    pub(crate) member: Option<&'static Self>,
 }
 
 /// How a lock is stored on the server, which decides the libraries that can share it.
@@ -167,7 +161,6 @@ impl ObjectSpec {
             owner_ids: OwnerIds::Plain,
             local_callers: LocalCallers::Queued,
             server_queue: ServerQueue::None,
-            member: None,
         }
     }
 
@@ -249,8 +242,6 @@ pub(crate) struct Target {
     pub(crate) spec: &'static ObjectSpec,
     pub(crate) name: Name,
     pub(crate) support: Support,
-    /// The members of a multi mutex, sorted by name; empty for other objects.
-    pub(crate) members: Box<[Self]>,
     derived: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
@@ -259,18 +250,8 @@ impl Target {
         Self {
             spec,
             support: Support::of(spec),
-            members: Box::default(),
             derived: OnceLock::new(),
             name,
-        }
-    }
-
-    /// Several objects with the display name `together`. `names` must be sorted and free of duplicates.
-    pub(crate) fn of_members(spec: &'static ObjectSpec, together: Name, names: Vec<Name>) -> Self {
-        let member = |name| Some(Self::new(spec.member?, name));
-        Self {
-            members: names.into_iter().filter_map(member).collect(),
-            ..Self::new(spec, together)
         }
     }
 
@@ -302,19 +283,6 @@ impl Target {
     /// Whether a waiter that gives up must remove its entry from the server.
     pub(crate) fn keeps_entries(&self) -> bool {
         self.support.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
-    }
-
-    /// The objects that are stored: the members, or else this target.
-    pub(crate) fn parts(&self) -> &[Self] {
-        match self.spec.member {
-            Some(_) => &self.members,
-            None => std::slice::from_ref(self),
-        }
-    }
-
-    /// The name of one member, or of the target if it has none.
-    pub(crate) fn name_of(&self, member: usize) -> &Name {
-        self.members.get(member).map_or(&self.name, |member| &member.name)
     }
 
     /// What the engine derives from the name, such as its keys. It is built on first use, and then kept.

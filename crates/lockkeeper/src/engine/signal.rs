@@ -180,19 +180,15 @@ impl Channel {
 pub(crate) enum Topic {
     /// The object was released or otherwise changed.
     ///
-    /// `member` selects one name of a multi mutex. `waiter` is set if the server wakes each waiter separately, in
-    /// order.
-    Change { member: usize, waiter: Option<Owner> },
+    /// `waiter` is set if the server wakes each waiter separately, in order.
+    Change { waiter: Option<Owner> },
     /// The lock was handed off to this process.
     Handoff { process: Arc<str> },
 }
 
 impl Topic {
     /// A change of the whole object.
-    pub(crate) const CHANGE: Self = Self::Change {
-        member: 0,
-        waiter: None,
-    };
+    pub(crate) const CHANGE: Self = Self::Change { waiter: None };
 }
 
 /// What an engine tells a waiter that has an entry in its queue. It only saves a request, so it may be lost.

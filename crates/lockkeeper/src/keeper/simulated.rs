@@ -15,13 +15,14 @@ impl KeeperBuilder {
     /// Creates a keeper as for a server, but on `runtime`. It uses `clock` unless the builder has one.
     pub(crate) fn simulated(
         mut self,
+        address: &str,
         runtime: &Handle,
         clock: Arc<dyn Clock>,
         response_limit: Duration,
         engine: impl FnOnce(Arc<dyn Clock>, ProcessId, Handle) -> Arc<dyn Engine>,
     ) -> Keeper {
         self.process = ProcessId::random();
-        self.settings.servers = "the model".to_owned();
+        self.settings.servers = address.to_owned();
         let engine = engine(self.clock.take().unwrap_or(clock), self.process, runtime.clone());
         self.assemble(engine, Executor::shared(runtime.clone()), response_limit)
     }

@@ -9,11 +9,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::base::lease::Lease;
-use crate::engine::{Lane, Renewed};
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::{HoldHandle, remaining, worst};
 use crate::service::hold::{HoldState, Unlocked};
-use crate::service::retry::ask_until;
 use crate::service::wait_queue::GuardInner;
 
 /// The inside of a guard: one hold, or those of a multi lock.
@@ -78,25 +76,14 @@ pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) ->
 /// Extends the lease to at least `duration` from now.
 pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
-        let hold = &inner.hold;
-        let core = inner.core();
-        let terms = Lease::fixed(duration).terms(hold.spec().terms.margin)?;
+        let terms = Lease::fixed(duration).terms(inner.hold.spec().terms.margin)?;
         inner.check()?;
-        core.own_record.cover(terms.milliseconds);
-        let renewal = || hold.renew_step(terms.milliseconds);
-        let until = hold.deadline();
-        let answer = tokio::select! {
+        tokio::select! {
             biased;
             // Both end at the deadline, and the loss says more than the failed request.
-            reason = HoldHandle::new(inner).lost() => return Err(Error::Lost(reason)),
-            answer = ask_until(core, Lane::Foreground, &hold.target().name, until, renewal) => answer,
-        };
-        let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
-        match answer.reply {
-            Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
-            Renewed::Gone => hold.lose(LossReason::GoneOnServer),
+            reason = HoldHandle::new(inner).lost() => Err(Error::Lost(reason)),
+            extended = inner.extend(terms) => extended,
         }
-        inner.check()
     })
 }
 
@@ -139,7 +126,7 @@ pub(super) fn debug(inner: &impl Holds, type_name: &str, f: &mut fmt::Formatter<
     let mut output = f.debug_struct(type_name);
     for part in inner.parts() {
         output.field("name", &part.hold.target().name);
-        // Readers and permits have no token, and a multi mutex has one per name.
+        // Readers and permits have no token.
         if part.token.get() != 0 {
             output.field("token", &part.token);
         }

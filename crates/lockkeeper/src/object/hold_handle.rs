@@ -48,10 +48,11 @@ impl HoldHandle {
     }
 
     /// The view of a multi lock.
-    pub(super) fn of_all(guards: &[Arc<GuardInner>], names: Vec<(Name, Token)>) -> Self {
+    pub(super) fn of_all(guards: &[Arc<GuardInner>]) -> Self {
+        let named = |guard: &Arc<GuardInner>| (guard.hold.target().name.clone(), guard.token);
         Self {
             holds: guards.iter().map(HoldView::of).collect(),
-            names: names.into(),
+            names: guards.iter().map(named).collect(),
             token: Token::new(0),
         }
     }

@@ -1,6 +1,5 @@
 //! The multi lock.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -12,9 +11,9 @@ use super::options::{Options, QueueRef, hold_options};
 use super::rwlock::RwLock;
 use super::semaphore::Semaphore;
 use crate::base::name::Name;
-use crate::base::owner::Owner;
 use crate::base::random::HashSet;
 use crate::base::token::Token;
+use crate::engine::Layout;
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::Budget;
@@ -22,12 +21,12 @@ use crate::service::hold::Unlocked;
 use crate::service::sets::{SetMember, acquire_all};
 use crate::service::wait_queue::GuardInner;
 
-/// The maximum number of names. It keeps one script from blocking the server for long.
-const MAX_NAMES: usize = 100;
+/// The maximum number of names. Each is a hold of its own, and a session on ZooKeeper has room for about 8,000.
+const MAX_NAMES: usize = 1_000;
 
 /// Several locks that are acquired together or not at all, like Redisson's `RedissonMultiLock`.
 ///
-/// Its members are up to 100 mutexes, read locks, write locks and permits, of any keepers. Each is the same lock as
+/// Its members are up to 1,000 mutexes, read locks, write locks and permits, of any keepers. Each is the same lock as
 /// when it is acquired alone. [`Keeper::multi_mutex`] is the short form for mutexes of one keeper.
 ///
 /// A member has the options of its own handle, unless you set them on the multi lock. One time limit covers all
@@ -56,32 +55,29 @@ const MAX_NAMES: usize = 100;
 /// whatever their order, also not with Redisson's. A multi lock does not re-enter the holds of a
 /// [`Scope`](crate::Scope).
 ///
-/// While a member is busy, the caller keeps the others for at most 50 ms. It then releases them, and waits for that
-/// member alone. That time doubles with each further try, up to two seconds or a tenth of a fixed lease. A slow server
-/// keeps the others held for up to one response limit, so check [`remaining`](MultiLockGuard::remaining) if a fixed
-/// lease is that short.
+/// A waiting caller is served if each member's own waiters are. When it gets the guard, at most a tenth of a fixed
+/// lease or of a [`max_hold`](Self::max_hold) is spent, unless a server takes longer than that to reply.
 ///
-/// Waiters for different sets are not ordered. If two members always have a queue of more than two seconds, the caller
-/// may wait for ever, so set [`wait`](Self::wait).
+/// # How it waits
+/// The caller tries up to 32 members at a time, so free ones cost one round trip. If one is busy, the caller waits in
+/// its queue, and keeps only the members whose names sort before it. Other callers find those busy meanwhile.
 ///
-/// # Mutexes of one keeper
-/// Ordinary mutexes in Redisson's layout with the same keeper and options form a *multi mutex*. One request acquires
-/// them, and its waiter holds none of them. On a **cluster** this applies to names in the same hash slot, such as
-/// `{orders}:1` and `{orders}:2`. Other names are acquired slot by slot in ascending order, and released at once if one
-/// is busy. Some names are then held briefly, which can make another caller's [`try_lock`](Self::try_lock) fail.
+/// After 50 to 100 ms, the caller releases them too, because the busy member's holder may be waiting for one of them.
+/// The next time, it keeps them for two to four times as long as it had to wait. It extends the fixed leases of the
+/// members that it keeps.
 ///
-/// On **etcd and ZooKeeper**, one transaction covers all names. On ZooKeeper, a failed attempt also occupies the free
-/// names briefly. A contended name is never free there, so a waiter that has lost two turns queues for all names at
-/// once. It gives that up after a second, and after twice as long each further time, up to 32 seconds.
+/// Equal names are sorted by the addresses of their servers. If processes know a server by different names, they may
+/// disagree on that order. They are then slower under contention, but still served.
 #[derive(Clone, Debug, Default)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct MultiLock {
     options: Options,
+    layout: Option<Layout>,
     members: Vec<(QueueRef, Options)>,
 }
 
 impl Keeper {
-    /// Returns a [`MultiLock`] of the [mutexes](Self::mutex) `names`, which one request acquires.
+    /// Returns a [`MultiLock`] of the [mutexes](Self::mutex) `names`.
     ///
     /// The names are sorted. If one is repeated, locking fails with [`Error::Invalid`].
     ///
@@ -94,16 +90,10 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
-        let add = |mut all: BTreeSet<Name>, name: Result<Name, Error>| match all.replace(name?) {
-            Some(name) => Err(repeated(&name)),
-            None => Ok(all),
-        };
-        let mut names = names.into_iter().map(|name| self.core.name(name.as_ref()));
-        let queue = names.try_fold(BTreeSet::new(), add).and_then(|names| {
-            check_count(names.len())?;
-            Ok(self.core.queue_of_all(names))
-        });
-        MultiLock::new().with((QueueRef(queue), Options::default()))
+        let mut names = Vec::from_iter(names);
+        names.sort_by(|one, other| one.as_ref().cmp(other.as_ref()));
+        let mutexes = names.iter().map(|name| self.mutex(name));
+        mutexes.fold(MultiLock::new(), MultiLock::mutex)
     }
 }
 
@@ -140,11 +130,28 @@ impl MultiLock {
 
     hold_options!();
 
+    /// Sets how all members are stored, as [`Mutex::layout`] does for one.
+    ///
+    /// Only ordinary mutexes support the plain layout. With another member, the calls return [`Error::Invalid`].
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkeeper::{Keeper, Layout};
+    ///
+    /// let keeper = Keeper::embedded();
+    /// let both = keeper.multi_mutex(["a", "b"]).layout(Layout::Plain).lock().await?;
+    /// assert!(keeper.mutex("b").layout(Layout::Plain).try_lock().await.unwrap_err().is_contention());
+    /// # drop(both); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub const fn layout(mut self, layout: Layout) -> Self {
+        self.layout = Some(layout);
+        self
+    }
+
     /// Acquires all members, waiting until they are available.
     ///
     /// # Errors
-    /// - The errors of [`Mutex::lock`], with the name that caused them. For a multi mutex, [`Error::TimedOut`] has all
-    ///   its names.
+    /// - The errors of [`Mutex::lock`], with the name that caused them.
     /// - [`Error::Invalid`] for no names, too many, or a name that one keeper has twice. No request is sent then.
     /// - [`Error::Invalid`] if a member is busy and the caller holds it through another keeper. A set must not have one
     ///   object twice, even a shared one. Only a user who may inspect the name gets this error.
@@ -163,7 +170,8 @@ impl MultiLock {
 
     /// Makes one attempt to acquire all members, without waiting for their holders.
     ///
-    /// Each request has the response limit of its keeper, so the delays of several slow servers add up.
+    /// It tries the first name alone, and then the others. So of several callers with the same names, one succeeds.
+    /// Callers whose sets differ can all fail. Each of these steps has the response limit of its keepers.
     ///
     /// # Errors
     /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
@@ -197,22 +205,20 @@ impl MultiLock {
 
     fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MultiLockGuard, Error>> {
         Box::pin(async move {
-            let members = self.checked(budget)?;
-            let guards = acquire_all(&members, budget).await?;
-            Ok(MultiLockGuard(HeldSet::new(&members, guards)))
+            let guards = acquire_all(&self.checked(budget)?, budget).await?;
+            let handle = HoldHandle::of_all(&guards);
+            Ok(MultiLockGuard(HeldSet { guards, handle }))
         })
     }
 
     fn checked(&self, budget: Budget) -> Result<Vec<SetMember>, Error> {
         let (mut members, mut names) = (Vec::new(), HashSet::default());
         for (queue, own) in &self.members {
-            let (queue, request) = (queue.get()?, own.replaced_by(&self.options).request(budget)?);
-            for part in queue.target.parts() {
-                if !names.insert((Arc::as_ptr(&queue.core), &part.name)) {
-                    return Err(repeated(&part.name));
-                }
+            let queue = self.layout.into_iter().fold(queue.clone(), QueueRef::in_layout).0?;
+            if !names.insert((Arc::as_ptr(&queue.core), queue.target.name.clone())) {
+                return Err(repeated(&queue.target.name));
             }
-            let queue = Arc::clone(queue);
+            let request = own.replaced_by(&self.options).request(budget)?;
             members.push(SetMember { queue, request });
         }
         check_count(names.len()).map(|()| members)
@@ -237,31 +243,10 @@ fn check_count(count: usize) -> Result<(), Error> {
     Err(Error::invalid("name", detail))
 }
 
-/// The holds of a multi lock.
+/// The holds of a multi lock, in the order in which its members were added.
 pub(super) struct HeldSet {
     guards: Vec<Arc<GuardInner>>,
     handle: HoldHandle,
-    /// One for each name.
-    owners: Vec<Owner>,
-}
-
-impl HeldSet {
-    fn new(members: &[SetMember], guards: Vec<Arc<GuardInner>>) -> Self {
-        let (mut names, mut owners) = (Vec::new(), Vec::new());
-        for SetMember { queue, .. } in members {
-            for part in queue.target.parts() {
-                for guard in guards.iter().filter(|guard| Arc::ptr_eq(guard.core(), &queue.core)) {
-                    let held = guard.hold.target().parts();
-                    if let Ok(index) = held.binary_search_by_key(&&part.name, |held| &held.name) {
-                        names.push((part.name.clone(), guard.hold.member_token(index).unwrap_or(guard.token)));
-                        owners.push(guard.hold.owner().clone());
-                    }
-                }
-            }
-        }
-        let handle = HoldHandle::of_all(&guards, names);
-        Self { guards, handle, owners }
-    }
 }
 
 impl Holds for HeldSet {
@@ -324,6 +309,6 @@ impl MultiLockGuard {
 
     /// The owner id of each name, in the same order. One is enough to release its hold, so keep them out of logs.
     pub fn owners(&self) -> impl Iterator<Item = &str> {
-        self.0.owners.iter().map(Owner::as_str)
+        self.0.guards.iter().map(|guard| guard.hold.owner().as_str())
     }
 }

@@ -135,18 +135,7 @@ impl Mutex {
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
     /// [`Error::Invalid`]. Stores with sessions refuse the plain layout with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
-        if let Ok(queue) = self.queue.get()
-            && queue.target.spec.layout != layout
-        {
-            self.queue = match queue.target.spec.kind {
-                ObjectKind::Mutex => self.queue.with_spec(mutex_in(layout)),
-                kind => {
-                    let detail =
-                        format!("a {kind} supports only Redisson's layout; keep the default or use an ordinary mutex");
-                    QueueRef(Err(Error::invalid("layout", detail)))
-                }
-            };
-        }
+        self.queue = self.queue.in_layout(layout);
         self
     }
 

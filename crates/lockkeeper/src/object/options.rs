@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use crate::base::kind::ObjectKind;
 use crate::base::lease::Lease;
-use crate::engine::{Action, ObjectSpec, Outcome};
+use crate::engine::{Action, Layout, ObjectSpec, Outcome, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::{Budget, HoldSpec, Request};
@@ -65,6 +66,7 @@ impl Options {
             },
             polling: self.polling,
             budget,
+            will_wait: budget != Budget::Try,
         })
     }
 }
@@ -140,6 +142,19 @@ impl QueueRef {
     /// The queue of the same name for another spec.
     pub(super) fn with_spec(&self, spec: &'static ObjectSpec) -> Self {
         Self(self.get().map(|queue| sibling(queue, spec)))
+    }
+
+    /// The queue of the same object in `layout`. Only the ordinary mutex has a choice.
+    pub(super) fn in_layout(self, layout: Layout) -> Self {
+        match self.get().map(|queue| queue.target.spec) {
+            Ok(spec) if spec.layout != layout && spec.kind == ObjectKind::Mutex => self.with_spec(mutex_in(layout)),
+            Ok(ObjectSpec { kind, layout: own, .. }) if *own != layout => {
+                let detail =
+                    format!("a {kind} supports only Redisson's layout; keep the default or use an ordinary mutex");
+                Self(Err(Error::invalid("layout", detail)))
+            }
+            _ => self,
+        }
     }
 
     /// Performs an operation on the object; see [`operate`]. `doing` describes it in an error.

@@ -27,6 +27,8 @@ pub(crate) struct Request {
     pub(crate) spec: HoldSpec,
     pub(crate) polling: Option<Polling>,
     pub(crate) budget: Budget,
+    /// Whether the caller is willing to wait, even if this request only tries. It then yields to other waiters.
+    pub(crate) will_wait: bool,
 }
 
 /// The properties of a hold. A local hand-off requires equal specs.
@@ -120,8 +122,6 @@ pub(super) struct Grant {
     pub(super) first_token: u64,
     /// The number of reserved tokens. More than one allows local hand-offs.
     pub(super) block: u32,
-    /// One token per name of a multi mutex.
-    pub(super) member_tokens: Box<[u64]>,
     /// The period of a job lock.
     pub(super) cooldown: Option<Cooldown>,
     /// Whether an unanswered request may still create a queue entry, which the release must then remove.
@@ -150,7 +150,7 @@ impl Attempt {
             permits: spec.permits,
             total_permits: spec.total_permits,
             period: whole_milliseconds(spec.period),
-            yields: request.budget != Budget::Try && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
+            yields: request.will_wait && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };
@@ -231,12 +231,8 @@ impl Attempt {
         self.replied_at.store(answer.stamp, Ordering::Release);
         let mut grant = match answer.reply {
             Acquired::Granted { first_token, block } => self.grant(answer.sent, first_token, block),
-            Acquired::GrantedAll { tokens } => Grant {
-                member_tokens: tokens,
-                ..self.grant(answer.sent, 0, 1)
-            },
             Acquired::InSession {
-                tokens,
+                first_token,
                 block,
                 since,
                 session,
@@ -250,14 +246,10 @@ impl Attempt {
                         return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, core.clock_now()));
                     }
                 };
-                let mut grant = self.grant(since, 0, block);
+                let mut grant = self.grant(since, first_token, block);
                 grant.since = since;
                 grant.session = Some((session, terms));
                 grant.removal = Some(removal);
-                match target.spec.member {
-                    Some(_) => grant.member_tokens = tokens,
-                    None => grant.first_token = tokens[0],
-                }
                 grant
             }
             Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
@@ -279,7 +271,6 @@ impl Attempt {
             trusted: self.spec.terms.trusted().saturating_add(self.handoff_time),
             first_token,
             block,
-            member_tokens: Box::default(),
             cooldown: None,
             may_enqueue_late: self.is_unresolved(),
             session: None,

@@ -49,7 +49,7 @@ pub(crate) struct Hold {
     /// Orders holds that are due at the same time, so that runs in virtual time repeat exactly.
     pub(super) serial: u64,
     /// When `max_hold` is reached; [`Moment::MAX`] without that limit.
-    pub(super) max_deadline: Moment,
+    pub(super) max_deadline: AtomicMoment,
     /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
     pub(super) is_provisional: bool,
     /// False while a guard waits to be picked up by its caller. The hold is not renewed during that time.
@@ -87,7 +87,7 @@ impl Hold {
         };
         Self {
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
-            max_deadline,
+            max_deadline: AtomicMoment::new(max_deadline),
             is_provisional,
             is_picked_up: AtomicBool::new(true),
             is_converting: AtomicBool::new(false),
@@ -118,11 +118,6 @@ impl Hold {
         &self.grant.attempt.spec
     }
 
-    /// The token of the name at this index in a multi mutex. `None` for other objects.
-    pub(crate) fn member_token(&self, member: usize) -> Option<Token> {
-        self.grant.member_tokens.get(member).copied().map(Token::new)
-    }
-
     /// Like [`state`](Self::state), but lost in a forked child. This is the state that users see.
     pub(crate) fn state_here(&self, now: Moment) -> HoldState {
         if self.is_of_this_process() {
@@ -134,7 +129,7 @@ impl Hold {
 
     /// The state at `now`. If the deadline has passed, this call marks the hold as lost.
     pub(crate) fn state(&self, now: Moment) -> HoldState {
-        if now >= self.max_deadline {
+        if now >= self.max_deadline.get() {
             self.lose(LossReason::MaxHoldReached);
         } else if now >= self.deadline() && self.is_live() {
             self.lose(self.why_expired(now));
@@ -228,11 +223,18 @@ impl Hold {
     /// Records a confirmed renewal that was sent at `sent`. The deadline only rises, and never after a loss.
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
         if !self.is_lost(now) {
-            let deadline = sent.plus(trusted).min(self.max_deadline);
+            let deadline = sent.plus(trusted).min(self.max_deadline.get());
             self.deadline.0.fetch_max(deadline.as_nanos(), Ordering::AcqRel);
             self.doubtful_from.set(renewal_overdue(self.spec(), sent));
             self.renewals.confirmed();
             self.changed.notify_waiters();
+        }
+    }
+
+    /// Counts `max_hold` from `now`. The next confirmed renewal moves the deadline.
+    pub(super) fn restart_max_hold(&self, now: Moment) {
+        if let Some(span) = self.spec().max_hold.filter(|_| !self.is_lost(now)) {
+            self.max_deadline.set(now.plus(span));
         }
     }
 

@@ -65,12 +65,12 @@ impl Core {
         });
     }
 
-    /// The result of the latest lookup for one of the target's names.
+    /// The result of the latest lookup for the target.
     pub(super) fn last_seen_holder(&self, target: &Target) -> Option<String> {
         let now = self.clock_now();
         let lookups = lock(&self.holder_lookups);
         let recent = lookups.iter().filter(|lookup| now.since(lookup.started) < RESULT_TTL);
-        let relevant = recent.filter(|lookup| target.parts().iter().any(|part| part.name == lookup.name));
+        let relevant = recent.filter(|lookup| lookup.name == target.name);
         relevant.rev().find_map(|lookup| lookup.held_by.get())?.clone()
     }
 }

@@ -26,7 +26,7 @@ const WINDOW_SIZE: usize = 256;
 ///
 /// A release and the next attempt may use different connections, so the server may run them in either order. A direct
 /// attempt therefore waits for all earlier releases of its name, whichever kind of object sent them. For example, a
-/// writer waits for a reader that was just dropped, and a mutex for a multi mutex.
+/// writer waits for a reader that was just dropped.
 #[derive(Debug, Default)]
 pub(super) struct InFlightReleases {
     /// Lets attempts skip the map while it is empty.
@@ -50,10 +50,7 @@ impl InFlightReleases {
     /// Registers a release until the returned value is dropped.
     pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, now: Moment) -> PendingRelease {
         let (serial, events) = (self.next_serial.fetch_add(1, Ordering::AcqRel), Arc::default());
-        let mut releases = lock(&self.releases);
-        for part in target.parts() {
-            releases.insert((part.name.clone(), serial), Arc::clone(&events));
-        }
+        lock(&self.releases).insert((target.name.clone(), serial), Arc::clone(&events));
         if self.count.fetch_add(1, Ordering::AcqRel) == 0 {
             self.silent_since.set(now);
         }
@@ -78,15 +75,13 @@ impl InFlightReleases {
         self.settled(target).await;
     }
 
-    /// Waits for the releases of the target's names that are pending now.
+    /// Waits for the releases of the target's name that are pending now.
     pub(super) async fn settled(&self, target: &Target) {
         let before = self.next_serial.load(Ordering::Acquire);
-        for part in target.parts() {
-            // The latest usually ends last. So a caller keeps no list, and is woken seldom.
-            while let Some(release) = self.latest(&part.name, before) {
-                let _ = release.awaited.set(());
-                release.ended.wait().await;
-            }
+        // The latest usually ends last. So a caller keeps no list, and is woken seldom.
+        while let Some(release) = self.latest(&target.name, before) {
+            let _ = release.awaited.set(());
+            release.ended.wait().await;
         }
     }
 
@@ -114,11 +109,7 @@ impl PendingRelease {
 
 impl Drop for PendingRelease {
     fn drop(&mut self) {
-        let mut releases = lock(&self.all.releases);
-        for part in self.target.parts() {
-            releases.remove(&(part.name.clone(), self.serial));
-        }
-        drop(releases);
+        lock(&self.all.releases).remove(&(self.target.name.clone(), self.serial));
         let _ = self.events.ended.set(());
         match self.all.count.fetch_sub(1, Ordering::AcqRel) {
             ..MAX_PENDING_RELEASES => {}

@@ -122,7 +122,7 @@ impl Renewal {
 
     fn schedule(&self, hold: &Arc<Hold>, mut due: Moment) {
         if hold.is_renewed() {
-            due = due.min(hold.max_deadline);
+            due = due.min(hold.max_deadline.get());
         }
         let mut holds = lock(&self.holds);
         // A hold ends before it is removed. Checking under the lock ensures that it is never put back.

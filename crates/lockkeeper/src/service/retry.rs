@@ -41,7 +41,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         let now = core.clock_now();
         let again = match error.cause {
-            // The error that caused the rollback says more. Waiters make a new attempt, with a new owner id.
+            // An earlier error says more. Waiters make a new attempt, with a new owner id.
             Cause::Revoked => return Err(failures.unwrap_or(FailureStreak::of(error, sent, now))),
             Cause::Late if late_retries < MAX_LATE_RETRIES => {
                 late_retries += 1;

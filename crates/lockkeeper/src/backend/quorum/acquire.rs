@@ -8,13 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::try_join_all;
 
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
 use super::{DUPLICATE_NODE, QuorumCall};
-use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, Target, TypedStep};
+use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TypedStep};
 use crate::error::{NodeOutcome, Refusal};
 
 /// Minimum wait for slow nodes that could still complete a majority of grants.
@@ -25,8 +24,8 @@ const REFUSED_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
 struct FirstRound {
-    /// The nodes that granted, each with one token per name.
-    grants: Vec<(usize, Vec<u64>)>,
+    /// The nodes that granted, each with its token.
+    grants: Vec<(usize, u64)>,
     /// The refusals, ordered by time left.
     refusals: Vec<Busy>,
 }
@@ -40,13 +39,10 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
 
     let result = match first_round(call, step, &state).await {
         Ok(FirstRound { grants, .. }) if grants.len() >= quorum.majority => {
-            let tokens = write_back_tokens(call, step, &state, &grants).await?;
+            let token = write_back_token(call, step, &state, &grants).await?;
             quorum.backoff.reset(&step.target.name);
             // `in_flight` stays unanswered, so the release will be repeated until every node is clean.
-            return Ok(match step.target.spec.member {
-                Some(_) => Acquired::GrantedAll { tokens: tokens.into() },
-                None => Acquired::granted(tokens[0], 1),
-            });
+            return Ok(Acquired::granted(token, 1));
         }
         Ok(FirstRound { grants, refusals }) => {
             state.refused.store(true, Ordering::Release);
@@ -81,9 +77,8 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
     let (mut grants, mut refusals) = (Vec::new(), Vec::new());
     while let Some((node, reply)) = broadcast.next().await {
         match reply.and_then(Acquire::reply) {
-            Ok(Acquired::Granted { first_token, .. }) => grants.push((node, vec![first_token])),
-            Ok(Acquired::GrantedAll { tokens } | Acquired::InSession { tokens, .. }) => {
-                grants.push((node, tokens.into()));
+            Ok(Acquired::Granted { first_token, .. } | Acquired::InSession { first_token, .. }) => {
+                grants.push((node, first_token));
             }
             Ok(Acquired::Busy(busy)) => {
                 tally.set(node, NodeOutcome::Busy);
@@ -161,40 +156,30 @@ pub(super) async fn acquire_on_node(
     Ok(answer.reply)
 }
 
-/// Makes a majority adopt the tokens of the hold. Returns one token per name.
+/// Makes a majority adopt the token of the hold, and returns it.
 ///
 /// Only nodes on which the owner holds the lock count. Another node may already have granted a lower token to the next
 /// holder.
-async fn write_back_tokens(
+async fn write_back_token(
     call: &QuorumCall,
     step: &Acquire,
     state: &OwnerState,
-    grants: &[(usize, Vec<u64>)],
-) -> Result<Vec<u64>, StepError> {
-    let shared = |member: &Target| Arc::new(Target::new(member.spec, member.name.clone()));
-    let parts = match step.target.spec.member {
-        Some(_) => step.target.members.iter().map(shared).collect(),
-        None => vec![Arc::clone(&step.target)],
-    };
-    let highest = |part: usize| grants.iter().map(|(_, tokens)| tokens[part]).max().unwrap_or(0);
-    // A repeated request keeps the tokens of its first grant.
-    let tokens = state.tokens.get().cloned();
-    let tokens = tokens.unwrap_or_else(|| (0..parts.len()).map(highest).collect());
-    let raise = |(part, &token)| Operation::new(part, Action::RaiseToken(token), &step.owner);
+    grants: &[(usize, u64)],
+) -> Result<u64, StepError> {
+    let highest = grants.iter().map(|(_, token)| *token).max().unwrap_or(0);
+    // A repeated request keeps the token of its first grant.
+    let token = state.token.get().copied().unwrap_or(highest);
 
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(&call.quorum);
     for node in 0..state.nodes.len() {
-        if grants.iter().any(|(by, granted)| *by == node && *granted == tokens) {
+        if grants.contains(&(node, token)) {
             tally.set(node, NodeOutcome::Done);
             continue;
         }
-        let raises: Vec<_> = parts.iter().zip(&tokens).map(raise).collect();
+        let raise = Operation::new(&step.target, Action::RaiseToken(token), &step.owner);
         let call = call.clone();
-        broadcast.send(node, async move {
-            let raises = raises.into_iter().map(|raise| call.on_node(node, raise.into()));
-            try_join_all(raises).await.map(drop)
-        });
+        broadcast.send(node, async move { call.on_node(node, raise.into()).await.map(drop) });
     }
     while !tally.has_majority() {
         if tally.count(&NodeOutcome::Done) + broadcast.pending() >= call.quorum.majority
@@ -205,5 +190,5 @@ async fn write_back_tokens(
             return Err(tally.no_quorum_with_effect());
         }
     }
-    Ok(state.tokens.get_or_init(|| tokens).clone())
+    Ok(*state.token.get_or_init(|| token))
 }

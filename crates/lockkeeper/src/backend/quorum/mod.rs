@@ -211,7 +211,7 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
 /// Why a quorum cannot store an object, if it cannot.
 fn refusal(kind: ObjectKind) -> Option<&'static str> {
     Some(match kind {
-        ObjectKind::Mutex | ObjectKind::MultiMutex => return None,
+        ObjectKind::Mutex => return None,
         ObjectKind::FencedMutex => {
             "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise"
         }

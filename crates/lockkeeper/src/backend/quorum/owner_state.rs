@@ -21,8 +21,8 @@ const MIN_SWEEP_SIZE: usize = 256;
 #[derive(Default)]
 pub(super) struct OwnerState {
     pub(super) nodes: Vec<NodeState>,
-    /// The tokens of the hold, once a majority has granted it. A repeated request gets the same tokens.
-    pub(super) tokens: OnceLock<Vec<u64>>,
+    /// The token of the hold, once a majority has granted it. A repeated request gets the same token.
+    pub(super) token: OnceLock<u64>,
     /// The last attempt is known to have no majority, so its records were never part of a hold.
     pub(super) refused: AtomicBool,
     revoked: AtomicBool,

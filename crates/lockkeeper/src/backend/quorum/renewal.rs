@@ -115,7 +115,7 @@ async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indi
         call.until = Instant::now() + RESTORE_TIMEOUT;
         let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
         let acquired = acquire_on_node(&call, node, step, state).await;
-        if let Ok(Acquired::Granted { .. } | Acquired::GrantedAll { .. }) = acquired {
+        if let Ok(Acquired::Granted { .. }) = acquired {
             let (name, node) = (&entry.target.name, &call.quorum.nodes[node].name);
             tracing::info!(%name, node, "restored a hold on a quorum node");
         }

@@ -50,7 +50,7 @@ impl<'a> NodeTally<'a> {
             Cause::Late | Cause::Revoked | Cause::Backlog => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
-            Cause::WrongKind(found) | Cause::WrongMember(_, found) => {
+            Cause::WrongKind(found) => {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());
                 NodeOutcome::WrongKind(*found)
             }

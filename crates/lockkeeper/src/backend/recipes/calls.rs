@@ -23,15 +23,6 @@ impl ScriptArg for Window {
     }
 }
 
-/// One lock to renew: the target of an entry, or one of its members.
-#[derive(Clone, Copy)]
-pub(crate) struct RenewalPart<'a> {
-    /// The position of the entry in its step.
-    pub(crate) index: usize,
-    pub(crate) entry: &'a Renew,
-    pub(crate) target: &'a Target,
-}
-
 /// The script calls of one kind of object. Each step is one script; steps that the object lacks are refused.
 pub(crate) trait Calls: Sync {
     /// All scripts that the object runs.
@@ -47,7 +38,7 @@ pub(crate) trait Calls: Sync {
     }
 
     /// Renews a batch of holds with the same mode, lease and longest lease.
-    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+    fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         renew_locks_call(self.renewal(batch[0].target.spec), batch, window)
     }
 
@@ -107,21 +98,21 @@ pub(super) fn counter_call(
 /// Calls a script that uses `renewal.lua`. Its own `arguments` come between the common ones and the owner ids.
 pub(super) fn renewal_call(
     script: &'static Script,
-    batch: &[RenewalPart<'_>],
+    batch: &[&Renew],
     window: Window,
     keys: &[&str],
     arguments: &dyn ScriptArg,
 ) -> ScriptCall {
-    let Renew { lease, longest, .. } = *batch[0].entry;
-    let owners: Vec<_> = batch.iter().map(|part| part.entry.owner.as_str()).collect();
+    let Renew { lease, longest, .. } = *batch[0];
+    let owners: Vec<_> = batch.iter().map(|entry| entry.owner.as_str()).collect();
     script.call(keys, &[&window, &lease, &longest.max(lease), arguments, &owners])
 }
 
 /// Renews locks, and the keys of their grant records.
-pub(super) fn renew_locks_call(script: &'static Script, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+pub(super) fn renew_locks_call(script: &'static Script, batch: &[&Renew], window: Window) -> ScriptCall {
     let spec = batch[0].target.spec;
     let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
-    let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
-    keys.extend(batch.iter().filter_map(|part| part.target.grant_key()));
+    let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
+    keys.extend(batch.iter().filter_map(|entry| entry.target.grant_key()));
     renewal_call(script, batch, window, &keys, &mode)
 }

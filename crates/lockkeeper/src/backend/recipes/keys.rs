@@ -67,8 +67,7 @@ impl Target {
 
     /// A copy whose steps publish on a channel without subscribers.
     pub(in crate::backend) fn without_signal(&self) -> Self {
-        let mut quiet = Self::new(self.spec, self.name.clone());
-        quiet.members = self.members.iter().map(Self::without_signal).collect();
+        let quiet = Self::new(self.spec, self.name.clone());
         quiet.derived(|| ObjectKeys {
             channel: self.name.prefixed("lockkeeper_quiet"),
             ..ObjectKeys::new(self.spec, &self.name)
@@ -150,10 +149,8 @@ impl Target {
     /// The channel of a topic.
     pub(crate) fn channel_of(&self, topic: &Topic) -> String {
         match topic {
-            Topic::Change {
-                waiter: Some(waiter), ..
-            } if self.wakes_each_waiter() => self.waiter_channel(waiter.as_str()),
-            Topic::Change { member, .. } => self.members.get(*member).unwrap_or(self).channel().to_owned(),
+            Topic::Change { waiter: Some(waiter) } if self.wakes_each_waiter() => self.waiter_channel(waiter.as_str()),
+            Topic::Change { .. } => self.channel().to_owned(),
             Topic::Handoff { process } => self.process_channel(process),
         }
     }

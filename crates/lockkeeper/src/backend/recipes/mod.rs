@@ -16,7 +16,6 @@ pub(crate) mod keys;
 mod latch;
 mod library;
 pub(crate) mod message;
-mod multi_mutex;
 pub(crate) mod mutex;
 mod number;
 pub(crate) mod plain_mutex;
@@ -38,7 +37,7 @@ use std::marker::Sync as Calls;
 use self::calls::Calls;
 use self::steps::Steps;
 use crate::engine::{
-    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MUTEX, ObjectSpec,
     PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, WRITER,
 };
 
@@ -58,7 +57,6 @@ static OBJECTS: &[ObjectRow] = &[
     (&PLAIN_MUTEX, &mutex::MutexSteps, &plain_mutex::PlainMutexSteps),
     (&FENCED_MUTEX, &mutex::MutexSteps, &fenced_mutex::FencedMutexSteps),
     row(&FAIR_MUTEX, &fair_mutex::FairMutexSteps),
-    row(&MULTI_MUTEX, &multi_mutex::MultiMutexSteps),
     row(&JOB_LOCK, &mutex::MutexSteps),
     (&PLAIN_JOB_LOCK, &mutex::MutexSteps, &plain_mutex::PlainMutexSteps),
     row(&READER, &rwlock::RwLockSteps),

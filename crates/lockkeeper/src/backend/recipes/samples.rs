@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use redis::Cmd;
 
-use crate::backend::recipes::calls::{RenewalPart, Window};
+use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{Script, keys_of};
 use crate::base::clock::Moment;
@@ -12,8 +12,8 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, MULTI_MUTEX, ObjectSpec,
-    Operation, Release, Renew, SEMAPHORE, Step, Target, Waiting,
+    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, ObjectSpec, Operation, Release,
+    Renew, SEMAPHORE, Step, Target, Waiting,
 };
 
 const LEASE: u64 = 5_000;
@@ -37,12 +37,9 @@ impl Cooldown {
     }
 }
 
-/// The target with this name. A multi mutex gets it as its only member.
+/// The target with this name.
 pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
-    Arc::new(match spec {
-        spec if spec == &MULTI_MUTEX => Target::of_members(spec, name.clone(), vec![name]),
-        spec => Target::new(spec, name),
-    })
+    Arc::new(Target::new(spec, name))
 }
 
 /// An owner id in the object's format.
@@ -164,17 +161,7 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
         Step::Release(step) => calls_of(step.target.spec).release(step),
         Step::ForceRelease(ForceRelease(target)) => calls_of(target.spec).force_release(target),
         Step::Operate(step) => calls_of(step.target.spec).operate(step, WINDOW),
-        Step::Renew(entries) => {
-            let entry = &entries[0];
-            let part = |target| RenewalPart {
-                index: 0,
-                entry,
-                target,
-            };
-            let parts: Vec<_> = entry.target.parts().iter().map(part).collect();
-            let calls = calls_of(entry.target.spec);
-            Ok(calls.renew(&parts, WINDOW))
-        }
+        Step::Renew(entries) => Ok(calls_of(entries[0].target.spec).renew(&[&entries[0]], WINDOW)),
         Step::Inspect(_) => return None,
     };
     Some(call.expect("a sample is offered"))

@@ -8,7 +8,6 @@
 //! 4. [`connection`] sends the call, and [`reply`] parses the result.
 //!
 //! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
-//! [`splitting`] takes over if the names of a step cannot share a script.
 //! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 
 pub(crate) mod cluster;
@@ -34,7 +33,6 @@ mod sentinel;
 mod server;
 mod signals;
 mod slot;
-mod splitting;
 mod steps;
 pub(crate) mod uptime;
 
@@ -57,7 +55,7 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::config::PING_INTERVAL;
 pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
-use self::connection::sharding::{Sharding, is_cross_slot};
+use self::connection::sharding::Sharding;
 pub(crate) use self::diagnosis::diagnose;
 use self::hedging::perform;
 pub(crate) use self::loading::load_scripts;
@@ -71,8 +69,8 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::spawn;
 use crate::engine::{
-    Acquire, Cause, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
-    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+    Cause, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, SignalTable,
+    Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::{Error, Refusal};
 
@@ -240,10 +238,6 @@ async fn reset_after_failovers(mut failovers: watch::Receiver<u64>, engine: Weak
     }
 }
 
-fn has_several_names(step: &Step) -> bool {
-    matches!(step, Step::Acquire(Acquire { target, .. }) | Step::Release(Release { target, .. }) if target.members.len() > 1)
-}
-
 fn connecting_error(error: StepError) -> Error {
     error.into_nameless_error("connecting")
 }
@@ -275,27 +269,18 @@ impl Engine for RedisEngine {
                 self.needs_sharding_check.store(false, Ordering::Relaxed);
                 limit = limit.saturating_sub(began.elapsed());
             }
-            let began = has_several_names(&step).then(Instant::now);
-            let result = if let Some(connection) = self.choose(lane) {
+            let mut answer = if let Some(connection) = self.choose(lane) {
                 perform(&connection, self.confirming.as_deref(), &step, limit).await
             } else {
                 let (background, confirming, step) =
                     (Arc::clone(&self.background), self.confirming.clone(), step.clone());
                 self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
                     .await
-            };
-            match (result, began) {
-                (Err(error), Some(began)) if is_cross_slot(&error) => {
-                    splitting::perform(self, lane, step, limit.saturating_sub(began.elapsed())).await
-                }
-                (Ok(mut answer), _) => {
-                    if let Step::Release(release) = &step {
-                        answer.open_for = steps::open_for(release, answer.stamp);
-                    }
-                    Ok(answer)
-                }
-                (result, _) => result,
+            }?;
+            if let Step::Release(release) = &step {
+                answer.open_for = steps::open_for(release, answer.stamp);
             }
+            Ok(answer)
         })
     }
 

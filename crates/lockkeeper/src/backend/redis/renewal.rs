@@ -7,9 +7,8 @@ use super::connection::Connection;
 use super::connection::sharding::Sharding;
 use super::reply::{ScriptReply, Status, place};
 use super::steps::{check_confirmed, run_with, wait_command};
-use crate::backend::recipes::calls::{RenewalPart, Window};
+use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
-use crate::base::clock::Moment;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
 /// Limits how long one script blocks the server.
@@ -18,81 +17,60 @@ const MAX_BATCH_LEN: usize = 100;
 /// Fewer holds cost less alone than the probe that would let them share a script.
 const MIN_HOLDS_FOR_PROBE: usize = 16;
 
-/// One result per entry of a step, or per part of a batch.
+/// One result per entry of a step, or of a batch.
 type RenewalResults = Vec<Result<Renewed, StepError>>;
 
 /// Renews all entries. The batches are sent concurrently and fail independently.
 pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
-    let holds: usize = entries.iter().map(|entry| entry.target.parts().len()).sum();
-    let sharding = if holds < MIN_HOLDS_FOR_PROBE {
+    let sharding = if entries.len() < MIN_HOLDS_FOR_PROBE {
         connection.known_sharding().unwrap_or(Sharding::Unknown)
     } else {
         connection.sharding().await
     };
     let batches = batches(entries, sharding);
-    let answers = join_all(batches.iter().map(|batch| renew_batch(connection, batch, until))).await;
+    let send = async |batch: &Vec<usize>| {
+        let batch = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
+        renew_batch(connection, &batch, until).await
+    };
+    let answers = join_all(batches.iter().map(send)).await;
+    // Deadlines count from the sending of a request, so the earliest one is safe for all.
     let now = connection.server.now();
-    let indices = batches
-        .iter()
-        .map(|batch| batch.iter().map(|part| part.index).collect());
-    let estimate = connection.offset.server_time(now);
-    Ok(merge(entries.len(), indices.zip(answers), now, estimate))
-}
-
-/// Merges the answers of batches into one result for each of `entries`. A batch lists the entry of each of its parts.
-///
-/// Deadlines count from the sending of the request, so the earliest one is safe for all. The result is dated `sent` at
-/// the latest, and has `default_stamp` if no batch was answered.
-pub(super) fn merge(
-    entries: usize,
-    batches: impl Iterator<Item = (Vec<usize>, Result<Answer<RenewalResults>, StepError>)>,
-    mut sent: Moment,
-    default_stamp: u64,
-) -> Answer {
-    let (mut results, mut stamps) = (vec![Ok(Renewed::Held); entries], Vec::new());
-    for (batch, answer) in batches {
-        if let Ok(answer) = &answer {
-            sent = sent.min(answer.sent);
-            stamps.push(answer.stamp);
-        }
-        let of_parts = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
-        for (entry, result) in batch.into_iter().zip(of_parts) {
-            // One lost part makes the whole hold lost. Otherwise one error makes the whole renewal fail.
-            if result != Ok(Renewed::Held) && results[entry] != Ok(Renewed::Gone) {
-                results[entry] = result;
-            }
+    let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
+    let stamp = answers.iter().flatten().map(|answer| answer.stamp).min();
+    let mut results = vec![Ok(Renewed::Gone); entries.len()];
+    for (batch, answer) in batches.into_iter().zip(answers) {
+        let replies = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
+        for (index, reply) in batch.into_iter().zip(replies) {
+            results[index] = reply;
         }
     }
-    let stamp = stamps.into_iter().min().unwrap_or(default_stamp);
-    Answer::new(Reply::Renewed(results), sent, stamp)
+    let stamp = stamp.unwrap_or_else(|| connection.offset.server_time(now));
+    Ok(Answer::new(Reply::Renewed(results), sent, stamp))
 }
 
-/// Parts with the same script, mode, lease and longest lease can share a batch, if they are on the same server.
-fn batch_key<'a>(part: &RenewalPart<'a>, sharding: Sharding) -> impl Ord + use<'a> {
-    let (entry, spec) = (part.entry, part.target.spec);
+/// Entries with the same script, mode, lease and longest lease can share a batch, if they are on the same server.
+fn batch_key(entry: &Renew, sharding: Sharding) -> impl Ord {
+    let spec = entry.target.spec;
     let script = calls_of(spec).renewal(spec);
     let leases = (entry.lease, entry.longest.max(entry.lease));
-    (sharding.group_of(part.target), script.name(), spec.mode(), leases)
+    (sharding.group_of(&entry.target), script.name(), spec.mode(), leases)
 }
 
-/// Splits the entries into batches.
-pub(super) fn batches(entries: &[Renew], sharding: Sharding) -> Vec<Vec<RenewalPart<'_>>> {
-    let mut parts: Vec<RenewalPart<'_>> = Vec::with_capacity(entries.len());
-    for (index, entry) in entries.iter().enumerate() {
-        let part = |target| RenewalPart { index, entry, target };
-        parts.extend(entry.target.parts().iter().map(part));
-    }
-    parts.sort_by_cached_key(|part| batch_key(part, sharding));
-    parts
-        .chunk_by(|one, next| batch_key(one, sharding) == batch_key(next, sharding))
+/// Splits the indices of the entries into batches.
+fn batches(entries: &[Renew], sharding: Sharding) -> Vec<Vec<usize>> {
+    let key = |index: &usize| batch_key(&entries[*index], sharding);
+    let mut indices = Vec::from_iter(0..entries.len());
+    indices.sort_by_cached_key(key);
+    let alike = indices.chunk_by(|one, next| key(one) == key(next));
+    alike
         .flat_map(|alike| alike.chunks(MAX_BATCH_LEN))
-        .map(<[RenewalPart<'_>]>::to_vec)
+        .map(<[usize]>::to_vec)
         .collect()
 }
 
 async fn renew_batch(
     connection: &Connection,
-    batch: &[RenewalPart<'_>],
+    batch: &[&Renew],
     until: Instant,
 ) -> Result<Answer<RenewalResults>, StepError> {
     match renew_once(connection, batch, until).await {
@@ -104,7 +82,7 @@ async fn renew_batch(
 
 async fn renew_once(
     connection: &Connection,
-    batch: &[RenewalPart<'_>],
+    batch: &[&Renew],
     until: Instant,
 ) -> Result<Answer<RenewalResults>, StepError> {
     let sent = connection.server.now();
@@ -112,7 +90,7 @@ async fn renew_once(
     let call = calls_of(batch[0].target.spec).renew(batch, window);
     let requests: Vec<_> = batch
         .iter()
-        .map(|part| part.entry.requests.sending_until(sent, window.use_by))
+        .map(|entry| entry.requests.sending_until(sent, window.use_by))
         .collect();
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     let parse = |reply: &ScriptReply<'_>| {

@@ -15,7 +15,7 @@ pub(crate) enum Status {
     Not,
     /// The request arrived after its use-by time and changed nothing.
     Late,
-    /// A key is of another kind, and nothing changed. The kind follows, and for several names the key's index.
+    /// A key is of another kind, and nothing changed. The kind follows.
     WrongKind,
     /// The hold to convert does not exist, and nothing changed.
     NotHeld,
@@ -54,13 +54,7 @@ impl<'a> ScriptReply<'a> {
             Status::Done | Status::Not => return Ok(()),
             Status::Late => Cause::Late,
             Status::NotHeld => Cause::NotHeld,
-            Status::WrongKind => {
-                let found = kind_of_found(self.rest.first().and_then(text).unwrap_or_default());
-                match self.rest.get(1).and_then(place) {
-                    Some(member) => Cause::WrongMember(member, found),
-                    None => Cause::WrongKind(found),
-                }
-            }
+            Status::WrongKind => Cause::WrongKind(kind_of_found(self.rest.first().and_then(text).unwrap_or_default())),
         }))
     }
 }

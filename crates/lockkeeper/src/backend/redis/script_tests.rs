@@ -9,13 +9,12 @@ use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::backend::recipes::script::Script;
 use crate::backend::recipes::{calls_of, samples};
 use crate::backend::redis::connection::batching::BatchKind;
-use crate::backend::redis::connection::sharding::{PROBE, Sharding, probe_call};
+use crate::backend::redis::connection::sharding::{PROBE, probe_call};
 use crate::backend::redis::inspect::{INSPECT, inspect_call};
 use crate::backend::redis::loading::all;
-use crate::backend::redis::renewal::batches;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, Renew, Step, Target, all_specs};
+use crate::engine::{InFlightRequests, ObjectSpec, Renew, Step, Target, all_specs};
 
 /// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
 #[derive(Debug, Default, PartialEq)]
@@ -87,13 +86,7 @@ fn calls() -> Vec<SampleCall> {
         (&PROBE, probe_call("route", "key", "find").1, None),
     ];
     for spec in all_specs() {
-        let several = spec == &MULTI_MUTEX;
-        let target = if several {
-            let names = ["a", "b", "c"].map(|name| Name::new(name).unwrap());
-            Arc::new(Target::of_members(&MULTI_MUTEX, Name::joined(&names), names.to_vec()))
-        } else {
-            target(spec)
-        };
+        let target = target(spec);
         for step in samples::steps(&target, &samples::owner(spec)) {
             if let Some(kind) = BatchKind::of(&step) {
                 let (script, command) = kind.call(&[&step; 3], samples::WINDOW);
@@ -105,20 +98,16 @@ fn calls() -> Vec<SampleCall> {
                 };
                 calls.push((script, command, Some((keys, 3))));
             }
-            // The multi mutex sends four or three keys for each of the three names, and the clock key.
-            let beyond = match &step {
-                Step::Acquire(_) if several => Some((13, 0)),
-                Step::Release(_) if several => Some((9, 0)),
-                Step::Renew(_) => continue,
-                _ => None,
-            };
+            if matches!(step, Step::Renew(_)) {
+                continue;
+            }
             let Some((script, command)) = samples::call_of(&step) else {
                 continue;
             };
-            calls.push((script, command, beyond));
+            calls.push((script, command, None));
         }
-        if spec.kind.has_holders() && !several {
-            let (script, command) = calls_of(spec).renew(&batches(&holds(3, spec), Sharding::None)[0], samples::WINDOW);
+        if spec.kind.has_holders() {
+            let (script, command) = calls_of(spec).renew(&Vec::from_iter(&holds(3, spec)), samples::WINDOW);
             // Each read hold has a key of its own, and so have some grant records.
             let beside = 3 * usize::from(target.grant_key().is_some());
             calls.push((script, command, Some((3 + beside, 3))));

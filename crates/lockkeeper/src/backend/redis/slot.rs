@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use crc::{CRC_16_XMODEM, Crc};
 
 use crate::backend::recipes::keys::CLOCK_KEY;
-use crate::engine::{ForceRelease, Inspect, Step, Target};
+use crate::engine::{ForceRelease, Inspect, Step};
 
 const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
@@ -49,26 +49,17 @@ pub(super) fn clock_key_with(tag: &str, prefix: &str) -> String {
     CLOCK_KEY.replace(tag_of(CLOCK_KEY), tag) + prefix
 }
 
-/// The slot of a step, or `None` if its names are in different slots.
-pub(super) fn slot_of_step(step: &Step) -> Option<u16> {
-    match step {
-        Step::Acquire(step) => slot_of_target(&step.target),
-        Step::Release(step) => slot_of_target(&step.target),
-        Step::ForceRelease(ForceRelease(target)) => slot_of_target(target),
-        Step::Operate(step) => slot_of_target(&step.target),
-        Step::Renew(entries) => common_slot(entries.iter().map(|entry| slot_of_target(&entry.target))),
-        Step::Inspect(Inspect(name)) => Some(slot_of(name.stored())),
-    }
-}
-
-/// The slot of a target, or `None` if its names are in different slots.
-pub(super) fn slot_of_target(target: &Target) -> Option<u16> {
-    common_slot(target.parts().iter().map(|part| Some(slot_of(part.name.stored()))))
-}
-
-fn common_slot(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {
-    let first = slots.next()??;
-    slots.all(|slot| slot == Some(first)).then_some(first)
+/// The slot of a step. The entries of a renewal share one, because each slot is a renewal group.
+pub(super) fn slot_of_step(step: &Step) -> u16 {
+    let name = match step {
+        Step::Acquire(step) => &step.target.name,
+        Step::Release(step) => &step.target.name,
+        Step::ForceRelease(ForceRelease(target)) => &target.name,
+        Step::Operate(step) => &step.target.name,
+        Step::Renew(entries) => &entries[0].target.name,
+        Step::Inspect(Inspect(name)) => name,
+    };
+    slot_of(name.stored())
 }
 
 #[cfg(all(test, repository))]

@@ -6,10 +6,9 @@ use redis::{Cmd, Value};
 use tokio::time::Instant;
 
 use super::config::RedisConfig;
-use super::connection::sharding::cross_slot;
 use super::connection::{Connection, FollowUps};
 use super::refusal::server_refused;
-use super::reply::{ScriptReply, Status, not_understood, number, place, time_left};
+use super::reply::{ScriptReply, Status, not_understood, number, time_left};
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::ScriptCall;
@@ -29,13 +28,12 @@ impl Window {
 }
 
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
-    check_one_server(connection, &step.target).await?;
     let sent = connection.server.now();
     let window = Window::of(connection, sent, until);
     let call = calls_of(step.target.spec).acquire(step, window)?;
     let request = step.requests.acquiring(sent, window.use_by)?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    let parse = |reply: &ScriptReply<'_>| parse_acquired(&step.target, reply).map(Reply::Acquired);
+    let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
     let result = run_with(connection, &call, &wait, sent, &parse).await;
     match &result {
         Ok(_) => request.answered(),
@@ -53,32 +51,13 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     Ok(answer)
 }
 
-/// Refuses a target whose names may be on different servers, as a server that checks slots would.
-async fn check_one_server(connection: &Connection, target: &Target) -> Result<(), StepError> {
-    if let [first, others @ ..] = &*target.members
-        && !others.is_empty()
-    {
-        let sharding = connection.sharding().await;
-        let group = sharding.group_of(first);
-        if others.iter().any(|other| sharding.group_of(other) != group) {
-            return Err(cross_slot());
-        }
-    }
-    Ok(())
-}
-
-fn parse_acquired(target: &Target, reply: &ScriptReply<'_>) -> Option<Acquired> {
+fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
     Some(match (reply.status, reply.rest) {
-        (Status::Done, tokens) if target.spec.member.is_some() => {
-            let tokens: Box<[u64]> = tokens.iter().map(number).collect::<Option<_>>()?;
-            (tokens.len() == target.members.len()).then_some(Acquired::GrantedAll { tokens })?
-        }
         (Status::Done, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
         (Status::Done, []) => Acquired::WITHOUT_TOKEN,
-        (Status::Not, [left, optional @ ..]) if optional.len() <= 2 => Acquired::Busy(Busy {
+        (Status::Not, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
             time_left: time_left(left),
             retry_after: optional.first().and_then(time_left),
-            member: optional.get(1).map_or(Some(0), place)?,
         }),
         _ => return None,
     })
@@ -113,7 +92,6 @@ pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Re
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
-    check_one_server(connection, &step.target).await?;
     let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::Released(match (reply.status, reply.rest) {

@@ -37,21 +37,19 @@ impl SessionEngine {
         target: &Target,
         owner: Option<&Owner>,
     ) -> Result<bool, StepError> {
-        let (access, role, mut holders) = (self.access().await?, Role::of(target.spec), Vec::new());
-        for part in target.parts() {
-            let snapshot = access.read(&part.name).await?;
-            if record::has_expired(&snapshot, access.unix_time()) {
-                continue;
-            }
-            if owner.is_none() || role == Role::Permit {
-                snapshot.check_kind(role.kind())?;
-            }
-            let meant = snapshot.entries.iter().filter(|entry| match owner {
-                Some(owner) => entry.belongs_to(owner),
-                None => entry.role == role || !matches!(role, Role::Reader | Role::Writer),
-            });
-            holders.extend(meant.filter(|entry| snapshot.is_holder(entry)).cloned());
+        let (access, role) = (self.access().await?, Role::of(target.spec));
+        let snapshot = access.read(&target.name).await?;
+        if record::has_expired(&snapshot, access.unix_time()) {
+            return Ok(false);
         }
+        if owner.is_none() || role == Role::Permit {
+            snapshot.check_kind(role.kind())?;
+        }
+        let meant = snapshot.entries.iter().filter(|entry| match owner {
+            Some(owner) => entry.belongs_to(owner),
+            None => entry.role == role || !matches!(role, Role::Reader | Role::Writer),
+        });
+        let holders = Vec::from_iter(meant.filter(|entry| snapshot.is_holder(entry)).cloned());
         Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
     }
 

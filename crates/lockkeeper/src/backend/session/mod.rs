@@ -25,7 +25,6 @@ pub(crate) mod path;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 pub(crate) mod record;
-mod reservation;
 mod restore;
 mod semaphore;
 pub(crate) mod snapshot;
@@ -344,14 +343,12 @@ impl Engine for SessionEngine {
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
         match topic {
-            Topic::Change {
-                waiter: Some(owner), ..
-            } => {
+            Topic::Change { waiter: Some(owner) } => {
                 let subscription = self.waiter_signals.subscribe(owner.as_str());
                 subscription.channel().set_live(true);
                 subscription
             }
-            Topic::Change { member, .. } => self.name_signals.subscribe(target.name_of(*member).as_str()),
+            Topic::Change { waiter: None } => self.name_signals.subscribe(target.name.as_str()),
             Topic::Handoff { process } => self.waiter_signals.subscribe(process),
         }
     }

@@ -79,7 +79,7 @@ impl Contender {
             };
 
             if needed <= total && missing == 0 {
-                return Ok(Standing::Holding([TokenBlock::NONE].into()));
+                return Ok(Standing::Holding(TokenBlock::NONE));
             } else if needed <= total {
                 change = declaration(snapshot, stored.as_ref(), total);
                 // The ids are added in order, so the search starts behind those that exist.
@@ -113,12 +113,12 @@ impl Contender {
     /// Commits a change, along with those of other callers unless it writes the record or adds an applicant.
     async fn commit_for_permits(&mut self, change: &NameChange, free: usize) -> Result<MergedReply, StepError> {
         if change.record.is_some() || change.add.iter().any(|entry| entry.role != Role::Permit) {
-            let committed = self.commit(from_ref(change)).await?;
-            return Ok((committed.is_applied, committed.snapshots.into()));
+            let (is_applied, snapshot) = self.commit(change).await?;
+            return Ok((is_applied, [snapshot].into()));
         }
         let merged = self.engine.commit_merged(&self.session, change.clone(), free).await;
-        let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(from_ref(change), error))?;
-        self.note_entries(&snapshots);
+        let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(change, error))?;
+        self.note_entries(&snapshots[0]);
         Ok((is_applied, snapshots))
     }
 

@@ -131,7 +131,6 @@ impl FairQueueStage {
 
     async fn listen(&self, caller: u64) -> Subscription {
         let topic = Topic::Change {
-            member: 0,
             waiter: Some(owner(caller)),
         };
         let subscription = self.engine.subscribe(&self.target, &topic);

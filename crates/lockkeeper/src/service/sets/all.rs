@@ -1,199 +1,226 @@
 //! Acquires several objects of any keepers, all or none.
 //!
-//! A caller that holds nothing waits for one member in its ordinary queue, and then tries the others. If one of them
-//! is busy, the caller releases everything and waits for that member instead. Two rules refine this:
-//!
-//! - Members with long queues are never free at the same time. So the caller keeps what it has for a short time, its
-//!   *patience*, which doubles with each round. It does so only for a member that is later in an order which all
-//!   processes agree on. Otherwise two crowds could each fill the queue that the other one needs, and never advance.
-//!   That order says nothing of one name on two servers, or of interleaved names. If pauses have not helped there, the
-//!   caller uses its own order, in every second round on average.
-//! - In all other cases it pauses first, for a random and growing time. That empties the queues of such crowds.
-//!
-//! Other libraries know nothing of that order. The end of the patience resolves a deadlock with them.
+//! The caller tries the missing members at once. If one is busy, it releases those that come after it in an
+//! [order](SetMember::rank) which all processes follow, and waits in that member's ordinary queue. Such callers cannot
+//! deadlock, and each is served if the queues move. Other code may lock in another order, though. So the caller keeps
+//! its members only for a random time, its *patience*. Then it *gives way*: it releases them all, and stays in the queue.
+//! Its next patience is twice that whole wait, so that it outlasts a queue which is merely slow.
 
-use std::pin::pin;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use super::TimeLimit;
-use crate::base::backoff::Backoff;
-use crate::engine::{Inspect, Lane, MULTI_MUTEX, MUTEX, Target};
+use super::member::{KeptMember, SetMember};
 use crate::error::Error;
-use crate::service::attempt::{Budget, Request};
-use crate::service::wait_queue::{GuardInner, WaitQueue};
+use crate::service::attempt::Budget;
+use crate::service::wait_queue::GuardInner;
 
-const MIN_PATIENCE: Duration = Duration::from_millis(50);
-const MAX_PATIENCE: Duration = Duration::from_secs(2);
+/// Each wait uses a random time between the patience and twice that.
+const FIRST_PATIENCE: Duration = Duration::from_millis(50);
 
-const MIN_PAUSE: Duration = Duration::from_millis(2);
-/// Long enough for thousands of processes to take turns. A caller gets there after losing a dozen rounds.
-const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// The most members that are tried at once. One busy member wastes the attempts on those after it.
+const MAX_ATTEMPTS: usize = 32;
 
-/// After this many rounds, the pauses have dispersed a crowd. The obstacle is then a queue that never empties.
-const ROUNDS_BEFORE_OWN_ORDER: u64 = 12;
-
-/// One object of a set. The set's budget replaces that of the request.
-#[derive(Clone, Debug)]
-pub(crate) struct SetMember {
-    pub(crate) queue: Arc<WaitQueue>,
-    pub(crate) request: Request,
-}
-
-impl SetMember {
-    /// Whether one multi mutex can stand for both.
-    fn shares_request_with(&self, other: &Self) -> bool {
-        let is_mutex = |member: &Self| [&MUTEX, &MULTI_MUTEX].contains(&member.queue.target.spec);
-        is_mutex(self)
-            && is_mutex(other)
-            && Arc::ptr_eq(&self.queue.core, &other.queue.core)
-            && (&self.request.spec, self.request.polling) == (&other.request.spec, other.request.polling)
-    }
-
-    /// How long the member may be held unused. Its holder relies on most of a time that is not renewed.
-    fn max_patience(&self) -> Duration {
-        let spec = &self.request.spec;
-        let fixed = Some(spec.terms.lease.duration()).filter(|_| !spec.terms.lease.is_renewed());
-        let lifetimes = fixed.into_iter().chain(spec.max_hold);
-        lifetimes.map(|lifetime| lifetime / 10).fold(MAX_PATIENCE, Ord::min)
-    }
-}
-
-/// Returns one guard for each request that the members need. There must be at least one member, and no duplicates.
+/// Returns the guards in the order of the members. There must be at least one member, and no duplicates.
 pub(crate) async fn acquire_all(members: &[SetMember], budget: Budget) -> Result<Vec<Arc<GuardInner>>, Error> {
-    let members = merged(members);
-    for SetMember { queue, .. } in &members {
+    for SetMember { queue, .. } in members {
         queue.core.check(&queue.target)?;
     }
-    let (limit, mut held) = (TimeLimit::start(&members[0].queue.core, budget), Vec::new());
-    if let Err(error) = collect(&limit, &members, &mut held).await {
+    let mut order = Vec::from_iter(0..members.len());
+    order.sort_by_cached_key(|index| members[*index].rank());
+    let limit = TimeLimit::start(&members[0].queue.core, budget);
+    let mut set = PartialSet {
+        limit: &limit,
+        members: order.iter().map(|index| &members[*index]).collect(),
+        kept: order.iter().map(|_| None).collect(),
+    };
+    let result = set.complete().await;
+    let mut guards = Vec::from_iter(order.into_iter().zip(set.kept));
+    guards.sort_by_key(|(index, _)| *index);
+    let guards = Vec::from_iter(guards.into_iter().filter_map(|(_, kept)| Some(kept?.guard)));
+    if let Err(error) = result {
         // A caller that has only tried may exit next. In other cases, dropping the guards releases them.
-        if budget == Budget::Try && !held.is_empty() {
+        if budget == Budget::Try && !guards.is_empty() {
             let until = limit.after(limit.core.settings.response_limit);
-            let releases = join_all(held.into_iter().map(GuardInner::unlock));
+            let releases = join_all(guards.into_iter().map(GuardInner::unlock));
             limit.core.timeout_at(until, releases).await;
         }
         members[0].queue.record(budget, limit.waited(), Err(&error));
         return Err(error);
     }
-    for guard in &held {
+    for guard in &guards {
         guard.queue.record(budget, limit.waited(), Ok(guard));
     }
-    Ok(held)
+    Ok(guards)
 }
 
-/// Joins the mutexes that one request can acquire, and sorts the result.
-fn merged(members: &[SetMember]) -> Vec<SetMember> {
-    let (mut merged, mut rest) = (Vec::new(), Vec::from_iter(members));
-    while let Some(mut member) = rest.pop().cloned() {
-        let others = Vec::from_iter(rest.extract_if(.., |other| member.shares_request_with(other)));
-        if !others.is_empty() {
-            let all = others.into_iter().chain([&member]);
-            let parts = all.flat_map(|member| member.queue.target.parts());
-            let names = parts.map(|part| part.name.clone()).collect();
-            member.queue = member.queue.core.queue_of_all(names);
+/// The members of one call in their order, and those that the caller has so far.
+struct PartialSet<'a> {
+    limit: &'a TimeLimit<'a>,
+    members: Vec<&'a SetMember>,
+    kept: Vec<Option<KeptMember>>,
+}
+
+impl PartialSet<'_> {
+    /// Acquires until the caller has all members.
+    async fn complete(&mut self) -> Result<(), Error> {
+        let mut patience = FIRST_PATIENCE;
+        // The member for which the caller has just given way.
+        let mut won = None;
+        while let Some(busy) = self.try_missing().await? {
+            // The callers in the other order may fill the won member's queue again. So the caller keeps it although it
+            // is out of order, but only for long enough that a new caller gives way.
+            let exception = won.take().filter(|won| *won > busy);
+            for later in (busy..self.kept.len()).filter(|later| Some(*later) != exception) {
+                self.kept[later] = None;
+            }
+            let (began, has_namesake) = (self.limit.waited(), self.has_namesake(busy));
+            let allowed = exception.map_or(patience, |_| FIRST_PATIENCE * 2);
+            if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
+                won = Some(busy);
+                // The patience for a namesake has to outlast only one holder.
+                patience = 2 * if has_namesake {
+                    patience
+                } else {
+                    self.limit.waited().saturating_sub(began)
+                };
+            }
         }
-        merged.push(member);
+        Ok(())
     }
-    merged.sort_by(|one, other| {
-        // Hosts have aliases, so the addresses only make conflicts rarer.
-        let [one, other] = [one, other].map(|member| &member.queue);
-        let by_rank = ranks(&one.target).cmp(ranks(&other.target));
-        by_rank.then(one.core.settings.servers.cmp(&other.core.settings.servers))
-    });
-    merged
-}
 
-/// The positions of a target's names in the common order, ascending. They do not depend on how a store is reached.
-fn ranks(target: &Target) -> impl Iterator<Item = (bool, &str)> {
-    let parts = target.parts().iter();
-    parts.map(|part| (target.is_in_session(), part.name.stored()))
-}
-
-/// Whether all names of `one` are earlier in the common order than all names of `other`.
-fn precedes(one: &WaitQueue, other: &WaitQueue) -> bool {
-    ranks(&one.target).last() < ranks(&other.target).next()
-}
-
-/// Acquires until `held` has a guard for each member.
-async fn collect(limit: &TimeLimit<'_>, members: &[SetMember], held: &mut Vec<Arc<GuardInner>>) -> Result<(), Error> {
-    let max_patience = members.iter().map(SetMember::max_patience).min().unwrap_or_default();
-    let mut patience = Backoff::new(MIN_PATIENCE.min(max_patience), max_patience);
-    let mut pauses = Backoff::new(MIN_PAUSE, MAX_PAUSE);
-    let is_ordered = members.is_sorted_by(|one, other| precedes(&one.queue, &other.queue));
-    let (mut next, mut release_at) = (0, None);
-    let (mut rounds, mut round_started, mut trusts_own_order) = (0, Duration::ZERO, false);
-    loop {
-        let SetMember { queue, request } = &members[next];
-        let attempt = if held.is_empty() {
-            (release_at, rounds, round_started) = (None, rounds + 1, limit.waited());
-            trusts_own_order = rounds > ROUNDS_BEFORE_OWN_ORDER && fastrand::bool();
-            Ok(limit.wait_for(queue, request).await?)
-        } else {
-            limit.try_for(queue, request).await
-        };
-        if let Err(Error::Busy { .. }) = attempt {
-            check_distinct(limit, held, queue).await?;
-        }
-        let is_later = |guard: &Arc<GuardInner>| {
-            let is_held = |member: &SetMember| guard.queue.is_for_same(&member.queue);
-            precedes(&guard.queue, queue) || (trusts_own_order && members[..next].iter().any(is_held))
-        };
-        match attempt {
-            Ok(guard) => held.push(guard),
-            Err(error) if !limit.outlasts(&error) => return Err(error),
-            Err(error) if error.is_contention() && held.iter().all(is_later) => {
-                let until = *release_at.get_or_insert_with(|| limit.after(patience.next()));
-                let mut waiting = pin!(limit.wait_for(queue, request));
-                let mut result = limit.core.timeout_at(until, &mut waiting).await;
-                if result.is_none() {
-                    // The caller keeps its position in this queue.
-                    held.clear();
-                    (release_at, result) = (None, Some(waiting.await));
+    /// Acquires members without waiting. Returns the first that the caller must wait for, or `None` once it has all.
+    async fn try_missing(&mut self) -> Result<Option<usize>, Error> {
+        let limit = self.limit;
+        loop {
+            self.refresh().await?;
+            // Callers that do not wait could each get a part. So the first member decides between them.
+            let is_contest = limit.budget == Budget::Try && self.kept[0].is_none();
+            let missing = (0..self.kept.len()).filter(|index| self.kept[*index].is_none());
+            let missing = Vec::from_iter(missing.take(if is_contest { 1 } else { MAX_ATTEMPTS }));
+            if missing.is_empty() {
+                return Ok(None);
+            } else if self.members.len() == 1 && limit.budget != Budget::Try {
+                return Ok(Some(0));
+            }
+            let members = missing.iter().map(|index| self.members[*index]);
+            let attempts = join_all(members.map(|member| limit.try_for(&member.queue, &member.request))).await;
+            let mut refusals = Vec::new();
+            for (index, attempt) in missing.into_iter().zip(attempts) {
+                match attempt {
+                    Ok(guard) => self.kept[index] = Some(KeptMember::new(guard)),
+                    Err(error) => refusals.push((index, error)),
                 }
-                held.extend(result.transpose()?);
             }
-            Err(_) => held.clear(),
-        }
-        if let Some(reason) = held.iter().find_map(|guard| guard.loss()) {
-            if limit.budget == Budget::Try {
-                return Err(Error::Lost(reason));
+            if let Some((index, error)) = refusals.iter().find(|(_, error)| !limit.outlasts(error)) {
+                if error.is_contention() {
+                    self.holders_of_namesake(*index).await?;
+                }
+                return Err(error.clone());
+            } else if let Some((first, _)) = refusals.first() {
+                return Ok(Some(*first));
             }
-            held.clear();
-        }
-        if held.is_empty() {
-            // The time in a queue counts towards the pause, but only a little if crowds can block each other there.
-            let queued = limit.waited().saturating_sub(round_started) / if is_ordered { 1 } else { 8 };
-            // The next wait gets at least half of the time that is left.
-            let until = limit.after(pauses.next().saturating_sub(queued).min(limit.left() / 2));
-            limit.core.timeout_at(until, queue.core.closes()).await;
-            continue;
-        }
-        let is_missing = |member: &SetMember| !held.iter().any(|guard| guard.queue.is_for_same(&member.queue));
-        match members.iter().position(is_missing) {
-            Some(missing) => next = missing,
-            None => return Ok(()),
         }
     }
-}
 
-/// Fails if the caller itself holds the busy object through another keeper. It would otherwise retry forever.
-async fn check_distinct(limit: &TimeLimit<'_>, held: &[Arc<GuardInner>], busy: &WaitQueue) -> Result<(), Error> {
-    let response_limit = busy.core.settings.response_limit;
-    for guard in held {
-        let is_held = |part: &&Target| ranks(&guard.queue.target).any(|(_, name)| name == part.name.stored());
-        let Some(Target { name, .. }) = busy.target.parts().iter().find(is_held) else {
-            continue;
+    /// Waits for a member in its queue. Returns whether the caller had to give way.
+    async fn wait_for(&mut self, index: usize, patience: Duration) -> Result<bool, Error> {
+        let (limit, SetMember { queue, request }) = (self.limit, self.members[index]);
+        let mut has_given_way = false;
+        let giving_way = async {
+            if self.kept.iter().any(Option::is_some) {
+                self.keep_while_patient(index, patience).await?;
+                self.kept.fill_with(|| None);
+                has_given_way = true;
+            }
+            pending().await
         };
-        let inspection = (busy.core.engine).ask(Lane::Foreground, Inspect(name.clone()), response_limit);
-        if let Some(Ok(found)) = limit.core.timeout_at(limit.deadline, inspection).await
-            && (found.reply.holders.iter()).any(|holder| holder.owner == guard.hold.owner().as_str())
-        {
+        let guard = tokio::select! {
+            biased;
+            result = limit.wait_for(queue, request) => result?,
+            failure = giving_way => return failure,
+        };
+        self.kept[index] = Some(KeptMember::new(guard));
+        Ok(has_given_way)
+    }
+
+    /// Keeps the members fresh until the patience for the member `busy` ends.
+    ///
+    /// Two crowds may have opposite orders of namesakes. Each then fills the queue that the other one needs, and all
+    /// would give way for ever. So the patience starts again if a namesake has changed hands, which lets one crowd win.
+    async fn keep_while_patient(&mut self, busy: usize, patience: Duration) -> Result<(), Error> {
+        let core = self.limit.core;
+        let mut holders = self.holders_of_namesake(busy).await?;
+        loop {
+            let end = core.clock_now().plus(patience);
+            while let Some(stale) = self
+                .fresh_for()
+                .map(|left| core.clock_now().plus(left))
+                .filter(|at| *at < end)
+            {
+                core.sleep_until(stale).await;
+                self.refresh().await?;
+            }
+            core.sleep_until(end).await;
+            let before = std::mem::replace(&mut holders, self.holders_of_namesake(busy).await?);
+            if before == holders {
+                return Ok(());
+            }
+        }
+    }
+
+    fn has_namesake(&self, index: usize) -> bool {
+        let is_namesake = |other: usize| other != index && self.members[other].is_namesake_of(self.members[index]);
+        (0..self.kept.len()).any(|other| self.kept[other].is_some() && is_namesake(other))
+    }
+
+    /// The holders of a busy member, if the caller has a namesake of it.
+    ///
+    /// Fails if the caller is one of them, through another keeper. It would otherwise wait for itself.
+    async fn holders_of_namesake(&self, busy: usize) -> Result<Vec<String>, Error> {
+        if !self.has_namesake(busy) {
+            return Ok(Vec::new());
+        }
+        let holders = self.members[busy].holders(self.limit).await;
+        let is_holder = |kept: &KeptMember| holders.iter().any(|holder| holder == kept.guard.hold.owner().as_str());
+        if self.kept.iter().flatten().any(is_holder) {
+            let name = &self.members[busy].queue.target.name;
             let detail = format!("two keepers lead to the same lock \"{name}\"; add it to a multi lock only once");
             return Err(Error::invalid("name", detail));
         }
+        Ok(holders)
     }
-    Ok(())
+
+    /// The time until the first member needs to be refreshed.
+    fn fresh_for(&self) -> Option<Duration> {
+        self.kept.iter().flatten().filter_map(KeptMember::fresh_for).min()
+    }
+
+    /// Refreshes the members if one needs it. A member that is lost counts as missing again.
+    async fn refresh(&mut self) -> Result<(), Error> {
+        let limit = self.limit;
+        let is_stale = self.fresh_for() == Some(Duration::ZERO);
+        let check = async |slot: &mut Option<KeptMember>| {
+            let Some(kept) = slot else { return Ok(()) };
+            let mut result = kept.guard.check();
+            if is_stale && result.is_ok() {
+                let refreshed = limit.core.timeout_at(limit.deadline, kept.refresh()).await;
+                result = refreshed.unwrap_or_else(|| Err(limit.timed_out(&kept.guard.queue)));
+            }
+            result.inspect_err(|_| *slot = None)
+        };
+        let checks = join_all(self.kept.iter_mut().map(check)).await;
+        let is_final = |error: &Error| limit.budget == Budget::Try || !(error.is_lost() || limit.outlasts(error));
+        if let Some(error) = checks.into_iter().filter_map(Result::err).find(is_final) {
+            return Err(error);
+        }
+        // A member may have expired while another one was refreshed.
+        for slot in &mut self.kept {
+            slot.take_if(|kept| kept.guard.loss().is_some());
+        }
+        Ok(())
+    }
 }

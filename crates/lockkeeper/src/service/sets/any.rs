@@ -24,7 +24,14 @@ const FIRST_STAY: Duration = Duration::from_secs(1);
 
 /// The queues must be those of different mutexes of one keeper, and there must be at least one.
 pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) -> GuardResult {
-    let first = &queues[0];
+    // A name that was found free is offered only once, so an attempt must not yield it.
+    let (first, request) = (
+        &queues[0],
+        &Request {
+            will_wait: false,
+            ..request.clone()
+        },
+    );
     first.core.check(&first.target)?;
     let limit = TimeLimit::start(&first.core, request.budget);
     let chosen = &queues[fastrand::usize(..queues.len())];

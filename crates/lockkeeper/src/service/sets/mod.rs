@@ -2,13 +2,15 @@
 
 mod all;
 mod any;
+mod member;
 mod search;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::all::{SetMember, acquire_all};
+pub(crate) use self::all::acquire_all;
 pub(crate) use self::any::acquire_any;
+pub(crate) use self::member::SetMember;
 pub(super) use self::search::Searches;
 use super::Core;
 use super::attempt::{Budget, Request};
@@ -107,6 +109,7 @@ impl<'a> TimeLimit<'a> {
 async fn acquire_within(queue: &Arc<WaitQueue>, request: &Request, budget: Budget) -> GuardResult {
     let request = Request {
         budget,
+        will_wait: request.will_wait || budget != Budget::Try,
         ..request.clone()
     };
     Box::pin(queue.acquire_uncounted(&request, queue.core.now())).await

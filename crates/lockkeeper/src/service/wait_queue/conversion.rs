@@ -115,7 +115,8 @@ impl<'a> Conversion<'a> {
         // Never derived from the old id: a conversion back would reuse an id whose revocation may still be running.
         let owner = to.target.spec.owner_ids.next(&to.core.owners, 1);
         let mut spec = hold.spec().clone();
-        spec.max_hold = (hold.max_deadline < Moment::MAX).then(|| hold.max_deadline.since(to.core.clock_now()));
+        spec.max_hold =
+            (hold.max_deadline.get() < Moment::MAX).then(|| hold.max_deadline.get().since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
         lock(&to.state).begin_direct(false);

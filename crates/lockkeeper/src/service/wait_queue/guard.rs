@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::WaitQueue;
 use crate::base::clock::Moment;
+use crate::base::lease::Terms;
 use crate::base::token::Token;
-use crate::engine::{Lane, Released};
+use crate::engine::{Lane, Released, Renewed};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
+use crate::service::retry::ask_until;
 use crate::service::{Core, OnDrop};
 
 /// One caller's use of a hold. Re-entrant guards share it.
@@ -55,6 +57,20 @@ impl GuardInner {
     /// Fails if the hold is lost.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.loss().map_or(Ok(()), |reason| Err(Error::Lost(reason)))
+    }
+
+    /// Extends the lease to at least `terms` from now. It tries until the hold's deadline.
+    pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
+        let (hold, core) = (&self.hold, self.core());
+        core.own_record.cover(terms.milliseconds);
+        let renewal = || hold.renew_step(terms.milliseconds);
+        let answer = ask_until(core, Lane::Foreground, &hold.target().name, hold.deadline(), renewal).await;
+        let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
+        match answer.reply {
+            Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
+            Renewed::Gone => hold.lose(LossReason::GoneOnServer),
+        }
+        self.check()
     }
 
     /// Hands the hold off or releases it, unless re-entrant guards still share it.

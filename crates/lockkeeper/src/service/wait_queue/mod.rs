@@ -100,7 +100,7 @@ impl WaitQueue {
             }
             // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
-                Admission::Busy(time_left) => return Err(self.busy_error(0, time_left)),
+                Admission::Busy(time_left) => return Err(self.busy_error(time_left)),
                 Admission::Direct { first } => self.attempt_directly(request, first, started, deadline).await?,
                 Admission::Queued(waiter) => self.wait(&waiter, started, deadline).await?,
             };
@@ -175,7 +175,7 @@ impl WaitQueue {
         revoke.disarm();
         let now = core.now();
         let queued = match reply {
-            Ok(busy) if !waits => Err(self.busy_error(busy.member, busy.time_left.map(Duration::from_millis))),
+            Ok(busy) if !waits => Err(self.busy_error(busy.time_left.map(Duration::from_millis))),
             Err(FailureStreak { error, .. }) if !waits || !error.is_transient() => {
                 Err(error.into_error("acquiring", &self.target))
             }
@@ -216,8 +216,7 @@ impl WaitQueue {
         } else {
             let mut until = lookup_time(started, deadline);
             while cooperative(self.core.timeout_at(until, &mut ready)).await.is_none() && until < deadline {
-                let member = lock(&self.state).busy_member();
-                self.core.look_up_holder(self.target.name_of(member));
+                self.core.look_up_holder(&self.target.name);
                 until = deadline;
             }
         }
@@ -251,7 +250,7 @@ impl WaitQueue {
         let end = if request.budget == Budget::Try { now } else { deadline };
         match self.update_at(now, |state| state.outage(&self.core.settings, end, now)) {
             Some(error) => Err(error.into_error("waiting", &self.target)),
-            None if request.budget == Budget::Try => Err(self.busy_error(0, None)),
+            None if request.budget == Budget::Try => Err(self.busy_error(None)),
             None => Err(Error::TimedOut {
                 name: self.target.name.to_string(),
                 waited: now.since(started),
@@ -270,8 +269,8 @@ impl WaitQueue {
         lock(&self.state).is_releasing()
     }
 
-    fn busy_error(&self, member: usize, time_left: Option<Duration>) -> Error {
-        let name = self.target.name_of(member).to_string();
+    fn busy_error(&self, time_left: Option<Duration>) -> Error {
+        let name = self.target.name.to_string();
         Error::Busy { name, time_left }
     }
 

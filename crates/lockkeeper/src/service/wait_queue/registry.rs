@@ -3,7 +3,6 @@
 //! Handles, guards and tasks own the queues. The registry only points to them, and a queue removes itself when its
 //! last owner is gone. So a name that is no longer used takes no memory.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -14,7 +13,7 @@ use super::poll_order::PollOrder;
 use super::state::QueueState;
 use crate::base::name::Name;
 use crate::base::random::HashMap;
-use crate::engine::{MULTI_MUTEX, ObjectSpec, Target};
+use crate::engine::{ObjectSpec, Target};
 use crate::service::{Core, lock};
 
 /// Identifies a wait queue within its keeper.
@@ -82,15 +81,6 @@ impl Core {
     pub(crate) fn queue(self: &Arc<Self>, spec: &'static ObjectSpec, name: Name) -> Arc<WaitQueue> {
         let key = QueueKey::shared(spec, name);
         QueueRegistry::find_or_create(self, &key, || self.adapted(Target::new(spec, key.name.clone())))
-    }
-
-    /// The shared queue of a multi mutex.
-    pub(crate) fn queue_of_all(self: &Arc<Self>, names: BTreeSet<Name>) -> Arc<WaitQueue> {
-        let names = Vec::from_iter(names);
-        let key = QueueKey::shared(&MULTI_MUTEX, Name::joined(&names));
-        QueueRegistry::find_or_create(self, &key, || {
-            self.adapted(Target::of_members(key.spec, key.name.clone(), names))
-        })
     }
 }
 

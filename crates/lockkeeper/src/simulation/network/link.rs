@@ -147,10 +147,17 @@ impl Link {
     pub(crate) fn keeper(
         &self,
         builder: KeeperBuilder,
+        address: &str,
         response_limit: Duration,
         engine: impl FnOnce(Arc<dyn Clock>, ProcessId, Handle) -> Arc<dyn Engine>,
     ) -> Keeper {
-        builder.simulated(&self.network.0.runtime, self.network.clock(), response_limit, engine)
+        builder.simulated(
+            address,
+            &self.network.0.runtime,
+            self.network.clock(),
+            response_limit,
+            engine,
+        )
     }
 
     /// How long a message of this process takes in one direction.

@@ -31,6 +31,8 @@ pub struct RedisModel {
 /// The settings that a real keeper takes from its URL.
 #[derive(Clone, Copy, Debug)]
 pub struct ModelOptions {
+    /// The name by which the keeper knows its servers.
+    pub address: &'static str,
     /// How long one request may take.
     pub response_limit: Duration,
     /// How long a restarted node of a quorum does not vote. `None` declares the nodes durable.
@@ -44,6 +46,7 @@ pub struct ModelOptions {
 impl Default for ModelOptions {
     fn default() -> Self {
         Self {
+            address: "the model",
             response_limit: Duration::from_secs(2),
             quarantine: None,
             hands_off: true,
@@ -109,7 +112,7 @@ impl RedisModel {
 
     /// Like [`keeper`](Self::keeper), with other options.
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: ModelOptions) -> Keeper {
-        link.keeper(builder, options.response_limit, |clock, process, runtime| {
+        link.keeper(builder, options.address, options.response_limit, |clock, process, runtime| {
             let engine = |server: &ModelServer| {
                 let signals = subscriptions::table(link, server, options.response_limit, &runtime);
                 Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))

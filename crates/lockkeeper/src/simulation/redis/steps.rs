@@ -24,7 +24,7 @@ pub(super) struct Served {
 /// Describes a step. The detail is the kind of object, and for a conversion or an operation also what it does.
 pub(super) fn describe(step: &Step, node: usize) -> Call {
     let of = |kind, target: &Target| Call {
-        names: Vec::from_iter(target.parts().iter().map(|part| part.name.as_str().to_owned())),
+        names: vec![target.name.as_str().to_owned()],
         detail: match target.spec {
             spec if spec == &READER => "reader".to_owned(),
             spec if spec == &WRITER => "writer".to_owned(),

@@ -126,10 +126,15 @@ impl SessionModel {
         let mut config = default_config();
         (config.session_timeout, config.options.response_limit) = (options.session_timeout, options.response_limit);
         let records_process = builder.records_process();
-        link.keeper(builder, options.response_limit, |clock, process, runtime| {
-            let ensemble = self.ensemble(link, options, Arc::clone(&clock));
-            SessionEngine::new(ensemble, &config, records_process.then_some(process), clock, runtime)
-        })
+        link.keeper(
+            builder,
+            "the model",
+            options.response_limit,
+            |clock, process, runtime| {
+                let ensemble = self.ensemble(link, options, Arc::clone(&clock));
+                SessionEngine::new(ensemble, &config, records_process.then_some(process), clock, runtime)
+            },
+        )
     }
 
     /// The driver by itself, without an engine.

@@ -4,7 +4,6 @@ mod backlog;
 mod deadlines;
 mod local_handoff;
 mod model;
-mod multi;
 mod operators;
 mod outages;
 mod periods;

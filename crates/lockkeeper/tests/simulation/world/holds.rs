@@ -44,11 +44,7 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
             // A caller that has been served goes on contending, so that it could starve the others.
             None => {
                 let is_done = |began: &Option<Duration>| began.is_some_and(|began| world.is_after_all_faults(began));
-                // Sets do starve then. That expected failure has its own tests.
-                let is_set = matches!(world.scenario.object, Object::MultiMutex | Object::AllOf);
-                let served = served.borrow();
-                let awaited = if is_set { &served[caller..=caller] } else { &served[..] };
-                (!awaited.iter().all(is_done)).then(Turn::slow)
+                (!served.borrow().iter().all(is_done)).then(Turn::slow)
             }
         };
         let Some(turn) = turn else { return };

@@ -25,6 +25,7 @@ mod plan;
 mod planted;
 mod run;
 mod scenario;
+mod sets;
 mod soak;
 mod stall;
 mod starvation;

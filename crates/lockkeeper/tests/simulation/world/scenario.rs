@@ -62,7 +62,7 @@ pub(crate) enum Object {
     CountingSemaphore,
     /// Overlapping sets of three mutexes, and each of them alone.
     MultiMutex,
-    /// Overlapping sets whose members need a request each.
+    /// Overlapping sets whose members differ in kind or layout.
     AllOf,
     AnyOf,
     JobLock,

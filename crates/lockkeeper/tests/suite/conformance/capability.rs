@@ -11,7 +11,7 @@ pub(crate) enum Capability {
     PlainLayout,
     FencedMutex,
     CountingSemaphore,
-    /// The remaining objects, other than the mutex and the multi mutex.
+    /// The remaining objects, other than the mutex.
     OtherObjects,
     /// Threads that block, or a clock that advances with every step. The embedded engine then runs in real time.
     RealTime,

@@ -22,7 +22,7 @@ pub(super) async fn becomes_free(keeper: &Keeper, name: &str) {
     until(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
-/// Starts a waiter for the multi mutex and returns after its first refusal.
+/// Starts a waiter for the multi mutex, and returns once it has tried its names and begun to wait.
 pub(super) async fn waiting(
     keeper: &Keeper,
     names: &'static [&'static str],
@@ -30,10 +30,7 @@ pub(super) async fn waiting(
     let mutex = keeper.multi_mutex(names);
     let before = keeper.round_trips();
     let waiting = spawn(async move { mutex.lock().await });
-    until("a refusal before and one behind the subscription", async || {
-        keeper.round_trips() >= before + 2
-    })
-    .await;
+    until("the attempts", async || keeper.round_trips() >= before + 2).await;
     waiting
 }
 
@@ -44,10 +41,10 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.names().eq(NAMES));
-    for name in NAMES {
+    for (name, owner) in guard.names().zip(guard.owners()) {
         let found = second.inspect(name).await.unwrap();
         assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
-        assert_eq!(found.holders[0].owner, guard.owners().next().unwrap());
+        assert_eq!(found.holders[0].owner, owner);
         assert_eq!(found.token, stage.stored_token(guard.token(name).unwrap()));
         for keeper in [&first, &second] {
             let refused = keeper.mutex(name).try_lock().await;
@@ -287,7 +284,7 @@ async fn a_wait_that_ends_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
     let reported = times_out(ms(200), second.multi_mutex(NAMES).wait(ms(200)).lock()).await;
-    assert_eq!(reported, "a, b, c");
+    assert_eq!(reported, "b");
     guard.unlock().await.unwrap();
     for name in NAMES {
         becomes_free(&first, name).await;
@@ -314,7 +311,8 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
             other => panic!("{other:?}"),
         }
     }
-    assert!(is_free(&second, "a").await && is_free(&second, "c").await);
+    becomes_free(&second, "a").await;
+    becomes_free(&second, "c").await;
     assert!(second.inspect("b").await.unwrap().is_held());
 }
 
@@ -344,10 +342,10 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
     let none: [&str; 0] = [];
-    let many: Vec<String> = (0..101).map(|number| number.to_string()).collect();
+    let many: Vec<String> = (0..1_001).map(|number| number.to_string()).collect();
     for (names, expected) in [
         (Vec::from(none.map(String::from)), "at least one name"),
-        (many.clone(), "at most 100 names, not 101"),
+        (many.clone(), "at most 1000 names, not 1001"),
         (vec!["a".to_owned(), String::new()], "name: it is empty"),
         (
             ["a", "b", "a"].map(String::from).into(),

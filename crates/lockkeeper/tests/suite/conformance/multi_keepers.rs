@@ -1,11 +1,11 @@
-//! Multi locks whose members need several requests, because they differ in keeper or kind.
+//! Multi locks whose members differ in keeper or kind.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use lockkeeper::{Error, HoldState, Keeper, Lease, MultiLock, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MultiLock, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -219,7 +219,7 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
 }
 
 #[test(on = STAGES)]
-async fn mutexes_of_one_keeper_share_a_request(stage: Stage) {
+async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let all = keeper
         .multi_mutex(["d", "b"])
@@ -227,8 +227,6 @@ async fn mutexes_of_one_keeper_share_a_request(stage: Stage) {
         .mutex(keeper.mutex("a"));
     let guard = all.lock().await.unwrap();
     assert!(guard.names().eq(["b", "d", "c", "a"]));
-    let owners = Vec::from_iter(guard.owners());
-    assert!(owners[0] == owners[1] && owners[0] == owners[3] && owners[0] != owners[2]);
     for (name, token) in guard.tokens() {
         assert_eq!(other.inspect(name).await.unwrap().token, stage.stored_token(token));
     }
@@ -247,11 +245,15 @@ async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
 async fn members_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let (before, one) = (keeper.round_trips(), || MultiLock::new().mutex(keeper.mutex("a")));
-    let hundred = keeper.multi_mutex((0..100).map(|number| number.to_string()));
+    let thousand = keeper.multi_mutex((0..1_000).map(|number| number.to_string()));
     for (set, expected) in [
         (MultiLock::new(), "at least one name"),
         (one().write(keeper.rwlock("a")), "\"a\" is in the multi lock twice"),
-        (hundred.read(keeper.rwlock("a")), "at most 100 names, not 101"),
+        (thousand.read(keeper.rwlock("a")), "at most 1000 names, not 1001"),
+        (
+            one().read(keeper.rwlock("b")).layout(Layout::Plain),
+            "only Redisson's layout",
+        ),
         (one().mutex(keeper.mutex("")), "name: it is empty"),
         // untimed: the lease is refused.
         (one().mutex(keeper.mutex("b").lease(Lease::fixed(ms(1)))), "lease"),

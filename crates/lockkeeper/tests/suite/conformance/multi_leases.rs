@@ -108,11 +108,11 @@ async fn closing_frees_all(stage: Stage) {
     let guard = first.multi_mutex(NAMES).lock().await.unwrap();
     let waiter = waiting(&first, &["c", "d"]).await;
     let mut report = first.close().await;
-    // The servers may grant the waiter its names in the moment between the two releases.
-    report.freed.retain(|names| !(names == "c, d" && stage.has_sessions()));
+    // The waiter may have the other name just then.
+    report.freed.retain(|name| name != "d");
     assert_eq!(
         (report.freed, report.unconfirmed),
-        (vec!["a, b, c".to_owned()], Vec::new())
+        (NAMES.map(String::from).to_vec(), Vec::new())
     );
     assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));

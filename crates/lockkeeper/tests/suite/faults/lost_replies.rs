@@ -247,11 +247,10 @@ async fn on_redis() {
 async fn with_confirming_replicas() {
     let group = ReplicatedGroup::builder().sentinels(0).start().await;
     let routes = proxied(&group.nodes()[..1], |address| format!("redis://{address}?replicas=1"));
-    let procedures = [Procedure::Mutex, Procedure::MultiMutex, Procedure::Conversion];
+    let procedures = [Procedure::Mutex, Procedure::Conversion];
     lose_each_reply(&procedures, &routes, &group.nodes()[0].url()).await;
 }
 
-/// A multi mutex takes one request for each slot.
 #[test(long, multi_thread)]
 async fn on_a_cluster() {
     let cluster = RedisCluster::start(1, false).await;

@@ -1,7 +1,6 @@
 //! Tests of the embedded engine, and their access to its clock and keys.
 
 mod hand_off;
-mod multi;
 mod rwlock;
 mod semaphores;
 mod steps;

@@ -61,7 +61,6 @@ impl Stage {
 
 fn busy(time_left: u64, retry_after: Option<u64>) -> Acquired {
     Acquired::Busy(Busy {
-        member: 0,
         time_left: Some(time_left),
         retry_after,
     })

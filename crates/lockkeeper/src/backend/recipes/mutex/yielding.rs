@@ -1,6 +1,6 @@
 //! The yield: how a contended mutex gives a turn to the clients that it cannot hand off to or wake.
 //!
-//! These *outside waiters* are Redisson, spin locks, `SET NX` and `try_lock` loops, and multi mutexes. Most leave no
+//! These *outside waiters* are Redisson, spin locks, and loops of `SET NX` or `try_lock`. Most leave no
 //! trace, so the server does not look for them. Instead, while any client is known to wait, a release now and then
 //! leaves the lock free for an eighth of the time since the last yield. Lockkeeper's own waiters are refused meanwhile,
 //! unless they poll. If there is a queue, the next yield comes after all entries made before the end of this one.

@@ -1,10 +1,10 @@
 //! The script calls of the read-write lock.
 
 use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
-use crate::backend::recipes::calls::{Calls, RENEW, RenewalPart, Window, grant_call, renew_locks_call, renewal_call};
+use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::signed;
-use crate::engine::{Acquire, ObjectSpec, READER, Release, StepError, Target};
+use crate::engine::{Acquire, ObjectSpec, READER, Release, Renew, StepError, Target};
 
 scripts! { "rwlock" with [RWLOCK_LUA];
     ACQUIRE_READ = "acquire_read";
@@ -56,13 +56,13 @@ impl Calls for RwLockSteps {
         if spec == &READER { &RENEW_READ } else { &RENEW }
     }
 
-    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+    fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         if batch[0].target.spec != &READER {
             return renew_locks_call(&RENEW, batch, window);
         }
-        let hold_key = |part: &RenewalPart<'_>| part.target.hold_key(&part.entry.owner);
+        let hold_key = |entry: &&Renew| entry.target.hold_key(&entry.owner);
         let holds: Vec<_> = batch.iter().map(hold_key).collect();
-        let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
+        let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
         keys.extend(holds.iter().map(String::as_str));
         renewal_call(&RENEW_READ, batch, window, &keys, &None::<&str>)
     }

@@ -2,12 +2,12 @@
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
-use crate::backend::recipes::calls::{Calls, RenewalPart, Window, counter_call, renewal_call};
+use crate::backend::recipes::calls::{Calls, Window, counter_call, renewal_call};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall, scripts};
 use crate::backend::recipes::stored::NEVER;
-use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, StepError};
+use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, StepError};
 
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
 
@@ -41,8 +41,8 @@ impl Calls for SemaphoreSteps {
         &RENEW
     }
 
-    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
-        let keys: Vec<_> = batch.iter().map(|part| part.target.permits_key()).collect();
+    fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
+        let keys: Vec<_> = batch.iter().map(|entry| entry.target.permits_key()).collect();
         let keys: Vec<_> = keys.iter().map(String::as_str).collect();
         renewal_call(&RENEW, batch, window, &keys, &None::<&str>)
     }

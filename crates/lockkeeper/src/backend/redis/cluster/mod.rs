@@ -1,8 +1,7 @@
 //! The cluster engine: each name lives on the master that owns its slot.
 //!
 //! [`map`] assigns slots to masters, and [`shards`] keeps a Redis engine for each master. [`signals`] subscribes on the
-//! master of a channel's slot. [`splitting`] handles steps whose names are in different slots. A step follows a
-//! bounded number of redirects within its time limit.
+//! master of a channel's slot. A step follows a bounded number of redirects within its time limit.
 
 mod map;
 mod shards;
@@ -21,8 +20,8 @@ use self::shards::{MAP_TIMEOUT, Shards};
 pub(super) use self::survey::ClusterSurvey;
 use super::listing::{ScanPosition, master_replaced};
 use super::process::record_key;
-use super::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
-use super::{RedisConfig, connecting_error, splitting};
+use super::slot::{slot_of, slot_of_step};
+use super::{RedisConfig, connecting_error};
 use crate::backend::request_on;
 use crate::base::clock::Clock;
 use crate::base::pattern::Pattern;
@@ -121,9 +120,7 @@ impl Engine for ClusterEngine {
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        let Some(slot) = slot_of_step(&step) else {
-            return splitting::perform(self, lane, step, limit);
-        };
+        let slot = slot_of_step(&step);
         Box::pin(async move {
             let work = in_slot(Arc::clone(&self.shards), slot, lane, step, limit);
             if Handle::try_current().is_ok() {
@@ -164,12 +161,11 @@ impl Engine for ClusterEngine {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    /// One batch of renewals per slot, since a script cannot span slots anyway. Multi-slot holds get separate batches, so that a
-    /// single-slot hold never waits for another shard.
+    /// One batch of renewals per slot, since a script cannot span slots anyway.
     fn support(&self, target: &Target) -> Support {
         Support {
             hands_off_remotely: self.shards.template.hands_off(),
-            renewal_group: slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).stored())),
+            renewal_group: slot_of(target.name.stored()),
             ..Support::of(target.spec)
         }
     }

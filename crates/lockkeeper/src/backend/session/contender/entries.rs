@@ -1,12 +1,13 @@
 //! Adds, finds and removes a contender's entries, also after a request whose outcome is unknown.
 
+use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
 use super::{Contender, Standing};
 use crate::backend::session::snapshot::{Entry, Snapshot};
-use crate::backend::session::store::{Committed, NameChange};
+use crate::backend::session::store::NameChange;
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, StepError};
+use crate::engine::StepError;
 use crate::error::Effect;
 
 impl Contender {
@@ -15,8 +16,8 @@ impl Contender {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
             self.session.settle().await?;
-            let snapshots = self.read_all(true).await?;
-            self.entries = self.own_entries(&snapshots);
+            let snapshot = self.read(true).await?;
+            self.entries = self.own_entries(&snapshot);
             self.is_unresolved = false;
         }
         self.remove(self.entries.clone()).await
@@ -35,25 +36,28 @@ impl Contender {
         Ok(removed == entries.len())
     }
 
-    /// Commits changes, and learns the entries of the owner id. The changes must cover each name that has one.
-    pub(in crate::backend::session) async fn commit(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let committed = self.commit_in_session(changes).await;
-        let committed = committed.inspect_err(|error| self.note_failure(changes, error))?;
+    /// Commits a change, and learns the entries of the owner id. Returns whether it was applied, and the new state.
+    pub(in crate::backend::session) async fn commit(
+        &mut self,
+        change: &NameChange,
+    ) -> Result<(bool, Snapshot), StepError> {
+        let committed = self.commit_in_session(change).await;
+        let (is_applied, snapshot) = committed.inspect_err(|error| self.note_failure(change, error))?;
         self.engine.commits.fetch_add(1, Ordering::Relaxed);
-        self.note_entries(&committed.snapshots);
-        Ok(committed)
+        self.note_entries(&snapshot);
+        Ok((is_applied, snapshot))
     }
 
     /// Gives up the standing if a failed commit may have added entries.
-    pub(in crate::backend::session) fn note_failure(&mut self, changes: &[NameChange], error: &StepError) {
-        if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
+    pub(in crate::backend::session) fn note_failure(&mut self, change: &NameChange, error: &StepError) {
+        if error.effect == Effect::Possible && !change.add.is_empty() {
             self.is_unresolved = true;
             self.set_standing(Standing::Idle);
         }
     }
 
-    pub(in crate::backend::session) fn note_entries(&mut self, snapshots: &[Snapshot]) {
-        let mut found = self.own_entries(snapshots);
+    pub(in crate::backend::session) fn note_entries(&mut self, snapshot: &Snapshot) {
+        let mut found = self.own_entries(snapshot);
         for entry in &mut found {
             // A known entry is kept, because a later read may lack its token.
             if let Some(known) = self.entries.iter().find(|own| own.key == entry.key) {
@@ -63,34 +67,30 @@ impl Contender {
         self.entries = found;
     }
 
-    pub(super) async fn read_all(&mut self, must_be_durable: bool) -> Result<Vec<Snapshot>, StepError> {
-        let Acquire { target, owner, .. } = &self.step;
-        let names = target.parts().iter().map(|part| &part.name);
-        let read = |name| NameChange {
+    pub(super) async fn read(&mut self, must_be_durable: bool) -> Result<Snapshot, StepError> {
+        let read = NameChange {
             must_be_durable,
-            ..NameChange::for_owner(name, owner)
+            ..NameChange::for_owner(&self.step.target.name, &self.step.owner)
         };
-        let reads: Vec<_> = names.map(read).collect();
-        Ok(self.commit_in_session(&reads).await?.snapshots)
+        Ok(self.commit_in_session(&read).await?.1)
     }
 
-    /// Commits changes, and disowns the entries that the owner id still has in a lost session.
+    /// Commits a change, and disowns the entries that the owner id still has in a lost session.
     ///
     /// Those end with that session, whatever the proof of this one says. So they count as another caller's.
-    async fn commit_in_session(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let mut committed = self.session.commit(changes).await?;
-        let snapshots = committed.snapshots.iter_mut();
-        for entry in snapshots.flat_map(|snapshot| &mut snapshot.entries) {
+    async fn commit_in_session(&mut self, change: &NameChange) -> Result<(bool, Snapshot), StepError> {
+        let mut committed = self.session.commit(from_ref(change)).await?;
+        let mut snapshot = committed.snapshots.remove(0);
+        for entry in &mut snapshot.entries {
             if entry.belongs_to(&self.step.owner) && !self.session.has_added(entry) {
                 entry.owner = Owner::from_text(&entry.key);
             }
         }
-        Ok(committed)
+        Ok((committed.is_applied, snapshot))
     }
 
-    pub(super) fn own_entries(&self, snapshots: &[Snapshot]) -> Vec<Entry> {
+    pub(super) fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {
         let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner) && self.session.has_added(entry);
-        let all = snapshots.iter().flat_map(|snapshot| &snapshot.entries);
-        all.filter(is_own).cloned().collect()
+        snapshot.entries.iter().filter(is_own).cloned().collect()
     }
 }

@@ -9,17 +9,13 @@ mod entries;
 use std::future::pending;
 use std::mem::take;
 use std::pin::pin;
-use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::select_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::SessionEngine;
-use super::reservation::Reservation;
 use super::snapshot::{Entry, TokenBlock};
 use super::store::{Session, SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
@@ -53,9 +49,11 @@ pub(super) enum Standing {
     /// Neither waiting nor holding. Any entries that are left must be removed.
     Idle,
     /// With `is_next`, the removal of the watched entry grants the lock.
-    Waiting { busy: Busy, is_next: bool },
-    /// Holding, with a block of tokens for each name.
-    Holding(Box<[TokenBlock]>),
+    Waiting {
+        busy: Busy,
+        is_next: bool,
+    },
+    Holding(TokenBlock),
 }
 
 pub(super) struct Contender {
@@ -65,7 +63,6 @@ pub(super) struct Contender {
     pub(super) session: Arc<dyn Session>,
     pub(super) entries: Vec<Entry>,
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
-    pub(super) reservation: Reservation,
     standing: Standing,
     /// When the servers last confirmed `standing`.
     confirmed: Moment,
@@ -107,7 +104,6 @@ impl Contender {
             session,
             entries: Vec::new(),
             watch: None,
-            reservation: Reservation::default(),
             standing: Standing::Idle,
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,
@@ -189,13 +185,13 @@ impl Contender {
         Ok(match &self.standing {
             Standing::Idle => Acquired::Busy(Busy::until(None)),
             Standing::Waiting { busy, .. } => Acquired::Busy(*busy),
-            Standing::Holding(blocks) => {
+            Standing::Holding(tokens) => {
                 let since = self.engine.now();
                 self.expires = since.plus(Duration::from_millis(self.step.lease));
                 Acquired::InSession {
-                    tokens: blocks.iter().map(|block| block.first).collect(),
+                    first_token: tokens.first,
                     // A fixed lease is long enough for hand-offs only if the step has asked for them.
-                    block: blocks.iter().map(|block| block.size).fold(self.step.block, Ord::min),
+                    block: tokens.size.min(self.step.block),
                     since,
                     session: Arc::clone(self.session.proof()),
                     removal: Arc::clone(&self.removal),
@@ -210,8 +206,6 @@ impl Contender {
             self.leave().await?;
         }
         self.watch = None;
-        // A multi mutex may have moved to another queue before it fails.
-        let keeps_position = self.step.target.members.is_empty();
         let standing = match self.step.from.clone() {
             Some(from) => self.convert(&from).await,
             None if self.step.target.spec.kind == ObjectKind::Semaphore => self.acquire_permits().await,
@@ -219,19 +213,16 @@ impl Contender {
         };
         match standing {
             Ok(standing) => self.set_standing(standing),
-            Err(error) if error.is_transient() && keeps_position && self.queued_at().is_some() => return Err(error),
+            Err(error) if error.is_transient() && self.is_queued() => return Err(error),
             Err(error) if self.is_unresolved => return Err(error),
             Err(error) => return self.leave().await.and(Err(error)),
         }
         Ok(())
     }
 
-    /// The index of the name in whose queue the owner id waits.
-    pub(super) fn queued_at(&self) -> Option<usize> {
-        let Standing::Waiting { busy, .. } = self.standing else {
-            return None;
-        };
-        (!self.entries.is_empty()).then_some(busy.member)
+    /// Whether the owner id waits in the queue.
+    pub(super) fn is_queued(&self) -> bool {
+        matches!(self.standing, Standing::Waiting { .. }) && !self.entries.is_empty()
     }
 
     pub(super) fn set_standing(&mut self, standing: Standing) {
@@ -262,12 +253,12 @@ impl Contender {
             }
             return;
         };
-        let has_one_name = self.step.target.members.is_empty();
         match event {
-            Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || (has_one_name && none_ahead) => {
-                let at_grant = self.session.tokens_at(revision);
-                let tokens = self.entries.iter().map(|entry| entry.token.unwrap_or(at_grant));
-                self.set_standing(Standing::Holding(tokens.collect()));
+            Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || none_ahead => {
+                let fixed = self.entries.first().and_then(|entry| entry.token);
+                self.set_standing(Standing::Holding(
+                    fixed.unwrap_or_else(|| self.session.tokens_at(revision)),
+                ));
             }
             // If this fails, the waiter's own request reports why.
             Ok(_) => drop(self.contend().await),
@@ -293,17 +284,14 @@ impl Contender {
 
     /// Returns whether the entries of a hold still exist, and watches them from then on.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
-        let (mut watches, mut found, mut snapshots) = (Vec::new(), 0, self.read_all(false).await?);
-        if self.own_entries(&snapshots).len() < self.entries.len() {
+        let mut snapshot = self.read(false).await?;
+        if self.own_entries(&snapshot).len() < self.entries.len() {
             // A deposed primary still answers reads, and lacks the newest entries.
-            snapshots = self.read_all(true).await?;
+            snapshot = self.read(true).await?;
         }
-        for snapshot in snapshots {
-            let own = self.own_entries(from_ref(&snapshot));
-            found += own.len();
-            watches.push(Arc::clone(&self.session).watch(&snapshot, own));
-        }
-        self.watch = Some(select_all(watches).map(|(event, ..)| event).boxed());
+        let own = self.own_entries(&snapshot);
+        let found = own.len();
+        self.watch = Some(Arc::clone(&self.session).watch(&snapshot, own));
         if found < self.entries.len() {
             self.set_standing(Standing::Idle);
         }

@@ -20,8 +20,8 @@ use self::tally::Tally;
 use self::walk::{Disagreement, PATIENCE, Walk};
 use super::stopped_timers::stop_timers;
 use crate::engine::{
-    Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, Operation, READER,
-    Release, SEMAPHORE, Step, Target, WRITER, Waiting,
+    Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MUTEX, Operation, READER, Release,
+    SEMAPHORE, Step, Target, WRITER, Waiting,
 };
 
 /// This many walks run at the same time, each on its own server.
@@ -110,17 +110,6 @@ fn at_barrier(step: &mut Step) -> Option<&mut BarrierAction> {
     }
 }
 
-/// Removes the last member of a multi mutex. Other targets are unchanged.
-fn without_last(target: &Arc<Target>) -> Arc<Target> {
-    match &*target.members {
-        [others @ .., _] => {
-            let names = others.iter().map(|member| member.name.clone()).collect();
-            Arc::new(Target::of_members(&MULTI_MUTEX, target.name.clone(), names))
-        }
-        [] => Arc::clone(target),
-    }
-}
-
 /// Faults that a script could have, planted in the embedded engine's steps instead.
 const PLANTED: &[(&str, Alteration)] = &[
     ("a lease of a second more", |step| {
@@ -156,23 +145,6 @@ const PLANTED: &[(&str, Alteration)] = &[
     ("not enqueued", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.waiting = None;
-        }
-    }),
-    ("several locks without the last", |step| {
-        if let Step::Acquire(acquire) = step {
-            acquire.target = without_last(&acquire.target);
-        }
-    }),
-    ("a release of several that forgets the last", |step| {
-        if let Step::Release(Release { target, .. }) = step {
-            *target = without_last(target);
-        }
-    }),
-    ("a renewal of several that forgets the last", |step| {
-        if let Step::Renew(entries) = step {
-            entries
-                .iter_mut()
-                .for_each(|entry| entry.target = without_last(&entry.target));
         }
     }),
     ("a participant with a longer lease", |step| {

@@ -38,7 +38,7 @@ impl Tally {
                 match (acquire.target.spec, acquired) {
                     (_, Acquired::InSession { .. }) => unreachable!("neither engine has sessions"),
                     (spec, Acquired::Granted { .. }) if spec == &READER => Some("downgraded"),
-                    (_, Acquired::Granted { .. } | Acquired::GrantedAll { .. }) => Some("upgraded"),
+                    (_, Acquired::Granted { .. }) => Some("upgraded"),
                     (_, Acquired::Busy(_)) => Some("not upgraded"),
                 }
             }
@@ -63,7 +63,6 @@ impl Tally {
         match outcome {
             Ok(Reply::Acquired(Acquired::InSession { .. })) => unreachable!("neither engine has sessions"),
             Ok(Reply::Acquired(Acquired::Granted { .. })) => count("granted"),
-            Ok(Reply::Acquired(Acquired::GrantedAll { .. })) => count("all granted"),
             Ok(Reply::Acquired(Acquired::Busy(_))) => count("busy"),
             Ok(Reply::Renewed(entries)) => entries.iter().for_each(|entry| match entry {
                 Ok(Renewed::Held) => count("renewed"),
@@ -89,7 +88,7 @@ impl Tally {
             Ok(Reply::Operated(_)) => count("operated"),
             Ok(Reply::Inspected(_)) => count("inspected"),
             Err(StepError {
-                cause: Cause::WrongKind(_) | Cause::WrongMember(..),
+                cause: Cause::WrongKind(_),
                 ..
             }) => count("wrong kind"),
             Err(StepError {
@@ -134,7 +133,6 @@ impl Tally {
             expect(reply, 10_000);
         }
         for reply in [
-            "all granted",
             "freed with subscribers",
             "freed without subscribers",
             "cooldown",

@@ -129,7 +129,7 @@ impl<'a> Walk<'a> {
         let reported = reported.map(|answer| answer.reply);
         let expected = expected.map(|answer| answer.reply);
         if let Step::Acquire(acquire) = step
-            && let Ok(Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })) = &reported
+            && let Ok(Reply::Acquired(Acquired::Granted { .. })) = &reported
         {
             moves.note_granted(&acquire.target, &acquire.owner);
         }

@@ -68,7 +68,6 @@ impl QueueState {
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
         self.dispatcher.last_refusal = Some(LastRefusal {
             since,
-            member: busy.member,
             expires,
             fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
         });
@@ -97,11 +96,6 @@ impl QueueState {
     /// Since when the server has refused this process.
     pub(crate) fn refused_since(&self) -> Option<Moment> {
         self.dispatcher.last_refusal.map(|refusal| refusal.since)
-    }
-
-    /// The index of the member that was busy at the last refusal.
-    pub(crate) fn busy_member(&self) -> usize {
-        self.dispatcher.last_refusal.map_or(0, |refusal| refusal.member)
     }
 
     /// Records that an attempt got an error or no reply.

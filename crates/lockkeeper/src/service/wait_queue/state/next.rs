@@ -52,8 +52,6 @@ impl DispatcherState {
 pub(super) struct LastRefusal {
     /// When the first of the refusals since the last grant arrived.
     pub(super) since: Moment,
-    /// The index of the busy name in a multi mutex; otherwise 0.
-    pub(super) member: usize,
     /// When the holder's lease expires, if known.
     pub(super) expires: Option<Moment>,
     /// Until when `try` calls get this reply without a request.
@@ -223,7 +221,6 @@ impl QueueState {
         let entry = self.dispatcher.entry.as_ref();
         let entry = entry.filter(|_| self.target.wakes_each_waiter());
         Topic::Change {
-            member: self.busy_member(),
             waiter: entry.map(|entry| entry.step.owner.clone()),
         }
     }

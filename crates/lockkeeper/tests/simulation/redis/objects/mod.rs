@@ -9,6 +9,7 @@ mod kinds;
 mod latch;
 mod rwlock;
 mod semaphores;
+mod set_orders;
 mod sets;
 
 use lockkeeper::Layout;

@@ -1,12 +1,14 @@
-//! All of several locks on two servers, and any one of several, while a server is slow or frozen.
+//! All of several locks, and any one of several: their leases and costs, and a server that is slow or frozen.
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Lease, LossReason, MultiLock};
+use futures_util::future::join_all;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, MultiLock};
 use tokio::time::sleep;
 
 use super::bed;
-use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, secs, soon, spawn, timed, until};
+use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, acquires, locking, ms, secs, soon, spawn, timed, until};
 
 const PATIENT: Duration = secs(180);
 
@@ -76,6 +78,89 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     far.nothing_left().await;
 }
 
+#[test(paused, model = [Duration::ZERO, PATIENT])]
+async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Duration) {
+    let (near, far) = (bed(), bed());
+    let (short, slow) = (near.client().mutex("a").lease(Lease::fixed(secs(1))), far.client());
+    let whole = short.lock().await.unwrap().remaining();
+    slow.link.set_latency(ms(150));
+    let both = MultiLock::new().mutex(short).mutex(slow.mutex("b")).wait(wait);
+    assert_eq!(soon("both", both.lock()).await.unwrap().remaining(), whole);
+}
+
+#[test(paused)]
+async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
+    let bed = bed();
+    let (client, other) = (bed.client(), bed.client());
+    let both = client.multi_mutex(["a", "b"]).lease(Lease::renewed(ms(90)));
+    let held = other.mutex("b").lock().await.unwrap();
+    let waiting = spawn(async move { both.lock().await });
+    until("the first member", || bed.server().exists("a")).await;
+    bed.server().remove("a");
+    let thief = other.mutex("a").lock().await.unwrap();
+    // The first renewal finds the loss, before the patience ends.
+    sleep(ms(36)).await;
+    held.unlock().await.unwrap();
+    sleep(secs(1)).await;
+    assert!(!waiting.is_finished(), "two holders");
+    assert!(!bed.server().exists("b"));
+    let token = thief.token();
+    thief.unlock().await.unwrap();
+    let guard = soon("both", waiting).await.unwrap().unwrap();
+    assert!(guard.state() == HoldState::Held && guard.token("a") > Some(token));
+}
+
+/// If each tried both names at once, each would get the one on its near server.
+#[test(paused)]
+async fn of_two_callers_that_only_try_one_succeeds() {
+    let beds = [bed(), bed()];
+    let tries = [0, 1].map(async |far| {
+        let clients = beds.each_ref().map(Bed::client);
+        clients[far].link.set_latency(ms(10));
+        let both = MultiLock::new()
+            .mutex(clients[0].mutex("a"))
+            .mutex(clients[1].mutex("b"));
+        both.try_lock().await
+    });
+    let results = join_all(tries).await;
+    assert!(matches!(results[..], [Err(Error::Busy { .. }), Ok(_)]), "{results:?}");
+}
+
+#[test(paused, model = LAYOUTS)]
+async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
+    let bed = Bed::quorum(3, layout);
+    let (client, other) = (bed.client(), bed.client());
+    let _both = client.multi_mutex(["a", "b"]).layout(layout).lock().await.unwrap();
+    for name in ["a", "b"] {
+        let refused = other.mutex(name).try_lock().await;
+        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    }
+}
+
+/// Trying all later names after each wait would take 50,000 requests.
+#[test(paused)]
+async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
+    let bed = bed();
+    let (client, other) = (bed.client(), bed.client());
+    let names = Vec::from_iter((0..1_000).map(|number| format!("{number:03}")));
+    let busy = join_all(
+        names
+            .iter()
+            .step_by(10)
+            .map(async |name| other.mutex(name).lock().await),
+    )
+    .await;
+    let all = client.multi_mutex(&names);
+    let waiting = spawn(async move { all.lock().await });
+    for guard in busy.into_iter().map(Result::unwrap) {
+        bed.somebody_listens(&format!("{{{}}}", guard.name())).await;
+        guard.unlock().await.unwrap();
+    }
+    assert_eq!(soon("all", waiting).await.unwrap().unwrap().tokens().count(), 1_000);
+    let requests = client.link.count(&Matcher::kind(CallKind::Acquire));
+    assert!(requests < 4_000, "{requests}");
+}
+
 #[test(paused)]
 async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let bed = bed();
@@ -97,13 +182,13 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     assert_eq!(bed.server().channels(), [""; 0]);
 }
 
-/// A waiting set has subscribed to the name, so that channel is confirmed before the one for hand-offs.
+/// A wait for any name has subscribed to the name, so that channel is confirmed before the one for hand-offs.
 #[test(paused)]
 async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let bed = bed();
-    let _held = bed.client().mutex("a").lock().await.unwrap();
+    let _held = bed.client().multi_mutex(["a", "b"]).lock().await.unwrap();
     let client = bed.client();
-    let set = client.multi_mutex(["a", "b"]);
+    let set = client.any_mutex(["a", "b"]);
     let _set = spawn(async move { set.lock().await });
     bed.somebody_listens("{a}").await;
     let _single = locking(&client.mutex("a"));

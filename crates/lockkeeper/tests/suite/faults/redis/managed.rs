@@ -6,7 +6,6 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::redis::scripts;
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal, RwLockWriteGuard};
 use lockkeeper_testkit::managed::{WITHHELD_COMMANDS, twemproxy};
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, wait_until};
@@ -236,24 +235,4 @@ async fn a_lost_hold_names_the_failure_of_its_renewal() {
     let text = guard.unlock().await.unwrap_err().to_string();
     let refusal = Refusal::Permission.to_string();
     assert!(text.contains(&refusal) && text.contains("evalsha"), "{text}");
-}
-
-/// A release has no use-by time, so a late copy of a rollback would free a name that the same owner id took again.
-#[test(stores)]
-async fn a_late_rollback_frees_no_name_of_a_multi_mutex() {
-    let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
-    let server = redis.servers().next().unwrap();
-    assert_eq!(Keeper::builder().load_scripts(redis.url()).await.unwrap()[0].1, Ok(()));
-    let hash = |name: &str| scripts().into_iter().find(|script| script.name == name).unwrap().hash;
-    let proxy = Proxy::start(server.address());
-    let keeper = Keeper::connect(&proxy.url()).await.unwrap();
-    // The name "b" has the lower slot.
-    let acquires = Matcher::scripts().containing(hash("multi_mutex/acquire"));
-    let broken = proxy.on(acquires).nth(2).swallow_reply_then_reset();
-    let guard = keeper.multi_mutex(["a", "b"]).wait(PATIENCE).lock().await.unwrap();
-    assert_eq!(broken.times_fired(), 1);
-    let (release, log) = (hash("multi_mutex/release"), proxy.log());
-    let rollback = log.iter().find(|request| request.contains(&release)).unwrap();
-    let _: redis::Value = server.query(cmd("EVALSHA").arg(&rollback.arguments)).await;
-    assert_eq!(server.query::<u8>(cmd("EXISTS").arg("b")).await, 1, "{guard:?}");
 }

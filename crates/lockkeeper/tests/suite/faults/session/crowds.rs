@@ -130,27 +130,6 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     assert_cheap(&site);
 }
 
-#[test(multi_thread, long = SessionStore::ALL)]
-async fn multi_mutexes_do_not_each_read_the_queue(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store, "").await;
-    let guard = other.mutex("hot").lock().await.unwrap();
-    let (mut waiters, inside) = (JoinSet::new(), Inside::default());
-    for number in 0..CALLERS {
-        let mutex = keeper
-            .multi_mutex(["hot".to_owned(), format!("own{number}")])
-            .wait(PATIENCE * 2);
-        let inside = inside.clone();
-        waiters.spawn(async move {
-            let _guard = mutex.lock().await.unwrap();
-            inside.write().await;
-        });
-    }
-    has_waiters(&other, CALLERS).await;
-    guard.unlock().await.unwrap();
-    timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
-    assert_cheap(&site);
-}
-
 #[test(multi_thread, long = Store::ALL)]
 async fn permits_do_not_each_read_all_others(store: Store) {
     let (site, keeper, _other) = two_keepers(store.into(), "").await;

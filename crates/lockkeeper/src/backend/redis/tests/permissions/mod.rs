@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::backend::recipes::samples;
 use crate::backend::redis::permissions::{BASE, BY_DEPLOYMENT, OBJECT_NEEDS, confining_rule};
-use crate::engine::{MULTI_MUTEX, MUTEX, PLAIN_MUTEX};
+use crate::engine::{MUTEX, PLAIN_MUTEX};
 
 #[test(stores)]
 async fn each_object_works_with_these_commands_and_with_none_less() {
@@ -110,7 +110,7 @@ fn the_guide_has_the_same_tables() {
 #[test(wire)]
 fn the_guide_has_the_key_of_a_quorums_clean_up() {
     const QUORUM_KEY_PREFIX: &str = "lockkeeper_quiet:{";
-    for spec in [&MUTEX, &PLAIN_MUTEX, &MULTI_MUTEX] {
+    for spec in [&MUTEX, &PLAIN_MUTEX] {
         assert_eq!(Vec::from_iter(clean_up_keys(spec)), [QUORUM_KEY_PREFIX], "{spec}");
     }
     let row = format!("| a quorum | `~{QUORUM_KEY_PREFIX}{PREFIX}*`");

@@ -41,10 +41,9 @@ pub(super) fn channels(object: &str) -> BTreeSet<String> {
     let channels = specs(object).into_iter().flat_map(|spec| {
         let target = samples::target(spec, Name::new(NAME).unwrap());
         let keys = samples::keys(&target);
-        let part = &target.parts()[0];
-        let channels = [part.channel().to_string(), part.queue_key().to_owned()];
+        let channels = [target.channel().to_string(), target.queue_key().to_owned()];
         // The fair mutex reads that queue, but has a channel for each waiter instead.
-        let is_used = |channel: &String| *channel != part.queue_key() || !part.wakes_each_waiter();
+        let is_used = |channel: &String| *channel != target.queue_key() || !target.wakes_each_waiter();
         channels.map(|channel| keys.contains(&channel).then_some(channel).filter(is_used))
     });
     starts(channels.flatten())

@@ -16,8 +16,8 @@ use crate::base::owner::OwnerSource;
 use crate::base::pattern::Pattern;
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
-    JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release,
-    SEMAPHORE, WRITER, Waiting,
+    JOB_LOCK, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release, SEMAPHORE, WRITER,
+    Waiting,
 };
 use crate::error::Refusal;
 
@@ -172,10 +172,6 @@ impl Trial {
     }
 
     async fn force(&self, target: &Arc<Target>) {
-        if target.spec == &MULTI_MUTEX {
-            // A multi mutex is force-released name by name, as single mutexes.
-            return;
-        }
         let target = Arc::clone(target);
         self.step(Step::ForceRelease(ForceRelease(target))).await;
     }
@@ -282,19 +278,6 @@ impl Trial {
                     .await;
                 self.acquire(&target, &first, 5_000, Some(0)).await;
                 self.acquire(&target, &first, 5_000, Some(0)).await;
-            }
-            spec if spec == &MULTI_MUTEX => {
-                // An acquire that is refused while the owner holds some of the names.
-                let other = self.target(kind, "other");
-                let both = Arc::new(Target::of_members(
-                    &MULTI_MUTEX,
-                    target.name.clone(),
-                    vec![target.name.clone(), other.name.clone()],
-                ));
-                self.acquire(&both, &first, 5_000, None).await;
-                self.release(&other, &first).await;
-                self.acquire(&other, &second, 5_000, None).await;
-                self.acquire(&both, &first, 5_000, None).await;
             }
             spec if spec == &READER => {
                 let writing = self.target(&WRITER, "special");

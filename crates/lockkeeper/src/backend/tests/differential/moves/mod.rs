@@ -16,8 +16,8 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, ObjectSpec,
-    PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER, all_specs,
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MUTEX, ObjectSpec, PLAIN_MUTEX,
+    QueueEntry, READER, SEMAPHORE, Step, Target, WRITER, all_specs,
 };
 
 /// The next event on both engines.
@@ -39,7 +39,7 @@ pub(super) enum Move {
 
 /// The objects that share each name: all held objects that have no names of their own below.
 static KINDS: LazyLock<Vec<&ObjectSpec>> = LazyLock::new(|| {
-    let apart = [&READER, &WRITER, &SEMAPHORE, &MULTI_MUTEX];
+    let apart = [&READER, &WRITER, &SEMAPHORE];
     all_specs()
         .filter(|spec| spec.kind.has_holders() && !apart.contains(spec))
         .collect()
@@ -59,9 +59,6 @@ const QUEUE_NAMES: [(&str, &ObjectSpec); 4] = [
     ("plain line:1", &PLAIN_MUTEX),
 ];
 
-/// The members of each multi mutex, as indices into the names.
-const SETS: [&[usize]; 4] = [&[0, 1], &[1, 2, 4], &[0, 2, 3, 4], &[3]];
-
 /// The number of barriers. The first has one participant, the second two, and so on.
 const BARRIERS: u64 = 3;
 
@@ -78,8 +75,6 @@ const LARGEST_BLOCK: u32 = 4_000;
 pub(super) struct Moves {
     random: Rng,
     targets: Vec<Arc<Target>>,
-    /// Sets of the same names.
-    sets: Vec<Arc<Target>>,
     barriers: Vec<Arc<Target>>,
     /// A name that every object uses.
     shared: Name,
@@ -88,7 +83,7 @@ pub(super) struct Moves {
     owners: Vec<Owner>,
     /// Owner ids made of permit ids.
     permits: Vec<Owner>,
-    /// The last owner of each target, by index. The sets follow the single targets.
+    /// The last owner of each target, by index.
     granted: HashMap<usize, Owner>,
     /// The last queue entry of each name.
     queue_entries: HashMap<Name, (Owner, QueueEntry)>,
@@ -114,14 +109,6 @@ impl Moves {
         let numbers = NUMBER_NAMES
             .iter()
             .flat_map(|name| NUMBERS.map(|kind| target(name, kind)));
-        let sets = SETS.map(|places| {
-            let mut members: Vec<Name> = places
-                .iter()
-                .map(|place| target(NAMES[*place], &FAIR_MUTEX).name.clone())
-                .collect();
-            members.sort_unstable();
-            Arc::new(Target::of_members(&MULTI_MUTEX, Name::joined(&members), members))
-        });
         Self {
             random: Rng::with_seed(seed),
             targets: targets
@@ -130,7 +117,6 @@ impl Moves {
                 .chain(numbers)
                 .chain([target("fair", &FAIR_MUTEX)])
                 .collect(),
-            sets: sets.to_vec(),
             barriers: (1..=BARRIERS)
                 .map(|number| target(&format!("barrier:{number}"), &BARRIER))
                 .collect(),
@@ -153,7 +139,7 @@ impl Moves {
 
     /// Records a grant, so that later steps can use its owner.
     pub(super) fn note_granted(&mut self, target: &Arc<Target>, owner: &Owner) {
-        let mut known = self.targets.iter().chain(&self.sets);
+        let mut known = self.targets.iter();
         let index = known.position(|known| known.spec == target.spec && known.name == target.name);
         self.granted
             .insert(index.expect("only known targets are asked for"), owner.clone());
@@ -247,14 +233,9 @@ impl Moves {
         }
     }
 
-    /// A target or a set of them and, two times in three, the owner who probably holds it.
+    /// A target and, two times in three, the owner who probably holds it.
     fn target_and_owner(&mut self) -> (Arc<Target>, Owner) {
-        let (index, target) = if self.random.u32(0..6) == 0 {
-            let index = self.random.usize(0..self.sets.len());
-            (self.targets.len() + index, Arc::clone(&self.sets[index]))
-        } else {
-            self.target()
-        };
+        let (index, target) = self.target();
         let likely = self.granted.get(&index).filter(|_| self.random.u32(0..3) > 0).cloned();
         let owner = likely.unwrap_or_else(|| match target.spec {
             // Two kinds of holders must not share an owner id in one hash.
@@ -291,13 +272,6 @@ impl Moves {
             None
         }
     }
-}
-
-/// Whether both have a name in common.
-fn overlap(one: &Target, other: &Target) -> bool {
-    one.parts()
-        .iter()
-        .any(|part| other.parts().iter().any(|other| part.name == other.name))
 }
 
 /// One to three permit ids whose bytes are valid UTF-8.

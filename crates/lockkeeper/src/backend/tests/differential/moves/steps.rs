@@ -310,7 +310,7 @@ impl Moves {
             };
             if entries
                 .iter()
-                .any(|entry| overlap(&entry.target, &target) && entry.owner == owner)
+                .any(|entry| entry.target.name == target.name && entry.owner == owner)
             {
                 continue;
             }

@@ -5,5 +5,4 @@ mod latch;
 mod multi;
 mod rwlock;
 mod semaphores;
-mod sets;
 mod wrong_kind;

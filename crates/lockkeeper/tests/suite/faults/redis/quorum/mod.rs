@@ -2,7 +2,6 @@
 
 mod majority;
 mod minority;
-mod multi;
 mod peers;
 mod restarts;
 mod setup;

@@ -82,69 +82,6 @@ async fn too_few_confirmations_undo_the_grant() {
     }
 }
 
-/// A multi mutex is one grant. Replicas confirm all its names before the call returns, or none is kept.
-#[test(long, multi_thread)]
-async fn several_names_are_confirmed_or_undone_together() {
-    const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
-    let group = cuttable().await;
-    let (strict, lax) = (confirmed_by(&group, 2).await, confirmed_by(&group, 1).await);
-    let all = strict.multi_mutex(NAMES).lease(Lease::renewed(ms(6000)));
-    for _ in 0..10 {
-        let guard = all.lock().await.unwrap();
-        for replica in [1, 2] {
-            for name in NAMES {
-                assert!(has(&group, replica, name).await, "{name} on {replica}");
-            }
-        }
-        guard.unlock().await.unwrap();
-    }
-    let guard = all.lock().await.unwrap();
-    let tokens = NAMES.map(|name| guard.token(name).unwrap());
-    group.cut_link(1);
-    soon("doubt", async {
-        while guard.state() == HoldState::Held {
-            tokio::time::sleep(ms(5)).await;
-        }
-    })
-    .await;
-    assert_eq!(guard.state(), HoldState::Doubtful);
-    // A release needs no confirmation.
-    guard.unlock().await.unwrap();
-    for waiting in [false, true] {
-        let refused = if waiting {
-            all.lock().await
-        } else {
-            all.try_lock().await
-        };
-        let error = refused.unwrap_err();
-        assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
-        wait_until("the undoing", SOON, async || {
-            for name in NAMES {
-                if has(&group, 0, name).await {
-                    return Err(name);
-                }
-            }
-            Ok(())
-        })
-        .await;
-    }
-    // A busy name is still reported as busy, and the other names stay free.
-    let held = soon("the lock", lax.mutex(NAMES[1]).lock()).await.unwrap();
-    let error = soon("a refusal", all.try_lock()).await.unwrap_err();
-    assert!(
-        matches!(&error, Error::Busy { name, .. } if name == NAMES[1]),
-        "{error:?}"
-    );
-    assert!(!has(&group, 0, NAMES[0]).await && !has(&group, 0, NAMES[2]).await);
-    held.unlock().await.unwrap();
-    group.mend_link(1).await;
-    let guard = soon("the lock", all.lock()).await.unwrap();
-    for (name, token) in NAMES.into_iter().zip(tokens) {
-        assert!(guard.token(name).unwrap() > token, "{name}");
-    }
-    guard.unlock().await.unwrap();
-}
-
 /// Disconnected replicas do not lower the configured number of confirmations. From redisson/redisson#3994.
 #[test(stores, multi_thread)]
 async fn disconnected_replicas_count_as_missing() {

@@ -74,32 +74,6 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
     site.is_without("row").await;
 }
 
-#[test(timed)]
-async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
-    let keeper = Site::on(Store::Etcd).await.keeper().await;
-    wait_until("a group of multi mutexes", PATIENCE, async || {
-        // Of each four callers, the first two have the same second name.
-        let names = new_names();
-        let lock = async |caller: usize| {
-            let second = format!("second-{}", names[caller - usize::from(caller % 4 == 1)]);
-            keeper.multi_mutex([names[caller].clone(), second]).try_lock().await
-        };
-        let results = join_all((0..CALLERS).map(lock)).await;
-        let mut were_grouped = false;
-        for four in results.chunks(4) {
-            let ([Ok(_), Err(Error::Busy { .. }), Ok(third), Ok(fourth)]
-            | [Err(Error::Busy { .. }), Ok(_), Ok(third), Ok(fourth)]) = four
-            else {
-                panic!("{four:?}");
-            };
-            let [third, fourth] = [third, fourth].map(|guard| guard.tokens().next().unwrap().1);
-            were_grouped |= third == fourth;
-        }
-        were_grouped
-    })
-    .await;
-}
-
 /// Older servers check no permissions inside a nested transaction.
 #[test(timed)]
 async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {

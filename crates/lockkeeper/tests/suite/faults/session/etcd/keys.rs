@@ -20,29 +20,17 @@ pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> 
 }
 
 #[test(wire)]
-async fn try_lock_and_a_multi_mutex_are_one_transaction() {
+async fn try_lock_is_one_transaction() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [holder, other] = keepers(&server.url()).await;
     let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
     let before = transactions().await;
     let first = holder.mutex("first").try_lock().await.unwrap();
     assert!(matches!(other.mutex("first").try_lock().await, Err(Error::Busy { .. })));
-    let refused = other.multi_mutex(["0", "first"]).try_lock().await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
-    let all = other
-        .multi_mutex((0..100).map(|name| format!("n{name}")))
-        .lock()
-        .await
-        .unwrap();
-    assert_eq!(transactions().await - before, 4);
-    // Each revision has 64 tokens, so the refused calls wrote nothing.
-    assert!(all.tokens().all(|(_, token)| token.get() == first.token().get() + 64));
-    assert_eq!(stored_keys(&server, "n").len(), 100);
-    all.unlock().await.unwrap();
-    assert_eq!(
-        first.token().get() + 3 * 64,
-        holder.mutex("n99").try_lock().await.unwrap().token().get()
-    );
+    let second = other.mutex("second").try_lock().await.unwrap();
+    assert_eq!(transactions().await - before, 3);
+    // Each revision has 64 tokens, so the refused call wrote nothing.
+    assert_eq!(second.token().get(), first.token().get() + 64);
 }
 
 #[test(wire)]

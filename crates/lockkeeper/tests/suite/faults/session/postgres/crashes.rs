@@ -102,54 +102,6 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     assert!(is_busy(&other, "kept").await, "two holders");
 }
 
-/// The next waiter has taken the lock on the unflushed removal. Triggers stand in for a crash at that moment, and for a
-/// failure to remove the entry again.
-#[test(stores, multi_thread)]
-async fn a_multi_mutex_does_not_take_back_its_restored_entry() {
-    let site = site().await;
-    let [keeper, other, next] = [
-        quiet(&site.url()).await,
-        quiet(&site.url()).await,
-        quiet(&site.url()).await,
-    ];
-    let first = lock(&other, "b").await;
-    let mut both = spawn(async move { keeper.multi_mutex(["a", "b"]).lock().await });
-    let queues = "SELECT name, state FROM lockkeeper.holders";
-    site.wait_for_rows(queues, &["b|holding", "b|waiting"]).await;
-    let copy =
-        "CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'b' ORDER BY position OFFSET 1";
-    site.sql(copy).await;
-    let (in_the_way, waiter) = (lock(&other, "a").await, enqueue(&next, "b").await);
-    first.unlock().await.unwrap();
-    let holder = waiter.await.unwrap().unwrap();
-    let waits_for_a = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
-    site.wait_for_rows(waits_for_a, &["2"]).await;
-
-    site.sql(
-        "INSERT INTO lockkeeper.entry TABLE lockkeeper.backup;
-        CREATE TABLE lockkeeper.refused ();
-        CREATE FUNCTION lockkeeper.keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
-            INSERT INTO lockkeeper.refused SELECT FROM lockkeeper.backup WHERE position = OLD.position AND name = OLD.name;
-            RETURN CASE WHEN NOT FOUND THEN OLD END;
-        END';
-        CREATE TRIGGER keep BEFORE DELETE ON lockkeeper.entry FOR EACH ROW EXECUTE FUNCTION lockkeeper.keep()",
-    )
-    .await;
-    in_the_way.unlock().await.unwrap();
-    let is_behind_holder = format!(
-        "SELECT count(*) > 0 FROM lockkeeper.entry, lockkeeper.refused WHERE name = 'b' AND token > {}",
-        holder.token()
-    );
-    tokio::select! {
-        result = &mut both => panic!("two holders: {result:?}"),
-        () = site.wait_for_rows(&is_behind_holder, &["t"]) => {}
-    }
-    site.sql("DROP TRIGGER keep ON lockkeeper.entry").await;
-    assert!(!both.is_finished());
-    holder.unlock().await.unwrap();
-    drop(both.await.unwrap().unwrap());
-}
-
 /// From cirello-io/pglock#18.
 #[test(timed, multi_thread)]
 async fn holds_survive_an_outage_only_within_their_session_timeout() {

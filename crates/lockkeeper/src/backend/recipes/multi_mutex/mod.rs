@@ -1,7 +1,0 @@
-//! Several mutexes held together: all or none.
-
-mod embedded;
-#[cfg(feature = "redis")]
-mod redis;
-
-pub(super) struct MultiMutexSteps;

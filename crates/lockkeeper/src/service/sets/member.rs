@@ -1,0 +1,81 @@
+//! One object of a set: its place in the order of all objects, and its hold while the caller waits for the others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::TimeLimit;
+use crate::base::clock::Moment;
+use crate::engine::{Inspect, Lane};
+use crate::error::Error;
+use crate::service::attempt::Request;
+use crate::service::wait_queue::{GuardInner, WaitQueue};
+
+/// One object of a set. The set's budget replaces that of the request.
+#[derive(Clone, Debug)]
+pub(crate) struct SetMember {
+    pub(crate) queue: Arc<WaitQueue>,
+    pub(crate) request: Request,
+}
+
+impl SetMember {
+    /// The position in the order that all processes follow: by name, by the kind of store, and by its addresses.
+    pub(super) fn rank(&self) -> impl Ord {
+        // A URL may list its hosts in any order.
+        let mut addresses = Vec::from_iter(self.queue.core.settings.servers.split([',', ' ']));
+        addresses.sort_unstable();
+        (self.portable_rank(), addresses)
+    }
+
+    /// Whether only their addresses tell the two apart. Other processes may know the servers by other names.
+    pub(super) fn is_namesake_of(&self, other: &Self) -> bool {
+        self.portable_rank() == other.portable_rank()
+    }
+
+    fn portable_rank(&self) -> (&str, bool) {
+        (self.queue.target.name.stored(), self.queue.target.is_in_session())
+    }
+
+    /// The owner ids that hold the object now. The list is empty if they cannot be read.
+    pub(super) async fn holders(&self, limit: &TimeLimit<'_>) -> Vec<String> {
+        let (core, step) = (&self.queue.core, Inspect(self.queue.target.name.clone()));
+        let inspection = core.engine.ask(Lane::Foreground, step, core.settings.response_limit);
+        match limit.core.timeout_at(limit.deadline, inspection).await {
+            Some(Ok(found)) => found.reply.holders.into_iter().map(|holder| holder.owner).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// A member that the caller has acquired, but cannot use yet.
+pub(super) struct KeptMember {
+    pub(super) guard: Arc<GuardInner>,
+    /// When its lease and its `max_hold` last began, on its keeper's clock.
+    since: Moment,
+}
+
+impl KeptMember {
+    pub(super) fn new(guard: Arc<GuardInner>) -> Self {
+        let since = guard.hold.grant.since;
+        Self { guard, since }
+    }
+
+    /// The time until a tenth of its fixed lease or its `max_hold` is spent. `None` if it has neither.
+    pub(super) fn fresh_for(&self) -> Option<Duration> {
+        let spec = self.guard.hold.spec();
+        let fixed = Some(spec.terms.lease.duration()).filter(|_| !spec.terms.lease.is_renewed());
+        let lifetime = fixed.into_iter().chain(spec.max_hold).min()?;
+        let allowed = (lifetime / 10).max(Duration::from_millis(1));
+        Some(self.since.plus(allowed).since(self.guard.core().clock_now()))
+    }
+
+    /// Starts its fixed lease and its `max_hold` again, if it has one of them.
+    pub(super) async fn refresh(&mut self) -> Result<(), Error> {
+        if self.fresh_for().is_some() {
+            let (hold, now) = (&self.guard.hold, self.guard.core().now());
+            hold.restart_max_hold(now);
+            self.guard.extend(hold.spec().terms).await?;
+            self.since = now;
+        }
+        Ok(())
+    }
+}

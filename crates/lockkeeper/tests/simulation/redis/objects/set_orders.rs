@@ -1,0 +1,99 @@
+//! Callers of several locks that meet other orders than their own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::ModelOptions;
+use lockkeeper::{Keeper, MultiLock};
+use tokio::time::sleep;
+
+use super::bed;
+use crate::fixture::{Bed, ROUND_TRIP, ms, secs, spawn, timed, until};
+
+const WORK: Duration = ms(50);
+
+/// Lets each caller work under its set five times, and returns the longest wait.
+async fn longest_wait(sets: impl Iterator<Item = MultiLock>) -> Duration {
+    let inside = Arc::new(tokio::sync::Mutex::new(()));
+    let callers = sets.map(|set| {
+        let inside = Arc::clone(&inside);
+        spawn(async move {
+            let mut longest = Duration::ZERO;
+            for _ in 0..5 {
+                let (guard, waited) = timed(set.lock()).await;
+                let alone = inside.try_lock().expect("two holders");
+                sleep(WORK).await;
+                drop(alone);
+                guard.unwrap().unlock().await.unwrap();
+                longest = longest.max(waited);
+            }
+            longest
+        })
+    });
+    join_all(callers).await.into_iter().map(Result::unwrap).max().unwrap()
+}
+
+/// Sixteen processes lock one name on two servers. Half of them add the servers in the opposite order.
+async fn one_name_on_two_servers(addresses: [[&'static str; 2]; 2]) -> Duration {
+    let beds = [bed(), bed()];
+    let mutex = |bed: &Bed, address| {
+        let options = ModelOptions {
+            address,
+            ..ModelOptions::default()
+        };
+        bed.client_with(Keeper::builder(), options).mutex("order")
+    };
+    let set = |caller: usize| {
+        let [first, second] = [caller % 2, 1 - caller % 2].map(|at| mutex(&beds[at], addresses[caller % 2][at]));
+        MultiLock::new().mutex(first).mutex(second)
+    };
+    longest_wait((0..16).map(set)).await
+}
+
+#[test(paused, model = [[["old", "new"], ["old", "new"]], [["a,c", "b"], ["c,a", "b"]]])]
+async fn one_name_on_two_servers_is_served_in_turn(addresses: [[&'static str; 2]; 2]) {
+    let longest = one_name_on_two_servers(addresses).await;
+    assert!(longest <= (WORK + ROUND_TRIP * 8) * 16, "{longest:?}");
+}
+
+/// The two halves sort the servers in opposite orders, and each fills the queue of its first one.
+#[test(paused)]
+async fn crowds_that_know_two_servers_by_other_names_are_served() {
+    let longest = one_name_on_two_servers([["a", "b"], ["y", "x"]]).await;
+    assert!(longest <= secs(15), "{longest:?}");
+}
+
+#[test(paused)]
+async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
+    let bed = bed();
+    let (client, peer) = (bed.client(), bed.client());
+    let outer = peer.mutex("b").lock().await.unwrap();
+    let waiting = spawn(async move { client.multi_mutex(["a", "b"]).lock().await });
+    until("the first member", || bed.server().exists("a")).await;
+    let (inner, waited) = timed(peer.mutex("a").lock()).await;
+    assert!((ms(50)..=ms(100) + ROUND_TRIP * 2).contains(&waited), "{waited:?}");
+    inner.unwrap().unlock().await.unwrap();
+    outer.unlock().await.unwrap();
+    let (guard, waited) = timed(waiting).await;
+    guard.unwrap().unwrap().unlock().await.unwrap();
+    assert_eq!(waited, ROUND_TRIP);
+}
+
+#[test(paused, model = [1, 4])]
+async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(count: usize) {
+    let bed = bed();
+    let peer = |_| {
+        let peer = bed.client();
+        spawn(async move {
+            while let Ok(_outer) = peer.mutex("b").lock().await {
+                let _inner = peer.mutex("a").lock().await.unwrap();
+                sleep(WORK).await;
+            }
+        })
+    };
+    let peers = Vec::from_iter((0..count).map(peer));
+    let longest = longest_wait((0..count).map(|_| bed.client().multi_mutex(["a", "b"]))).await;
+    assert!(longest <= secs(3), "{longest:?}");
+    assert!(peers.iter().all(|peer| !peer.is_finished()));
+}

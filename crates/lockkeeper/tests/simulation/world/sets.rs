@@ -1,0 +1,156 @@
+//! What a set of locks costs when it is free, and how long it waits when its members are always in demand.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use lockkeeper::{Keeper, Lease, MultiLock, Mutex};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::run::run_with;
+use super::scenario::{LEASE, Object, Scenario, Store, ms};
+
+const SESSION_STORES: [Store; 3] = [Store::Etcd, Store::ZooKeeper, Store::Postgres];
+
+/// A caller that keeps acquiring one name.
+struct Rival {
+    /// The process in which it runs. The caller of the set has the first.
+    place: usize,
+    mutex: fn(&Keeper, &str) -> Mutex,
+    name: String,
+    work: Duration,
+    /// The mean time between two calls.
+    pause: Duration,
+}
+
+/// Checks that the set and all rivals are served, each time within the bound. Returns the least time left of a guard.
+fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keeper) -> MultiLock) -> Duration {
+    let scenario = Scenario {
+        clients: rivals.iter().map(|rival| rival.place + 1).max().unwrap(),
+        latencies: vec![latency],
+        ..Scenario::new(store, Object::MultiMutex)
+    };
+    let mut remaining = Duration::MAX;
+    let outcome = run_with(
+        0,
+        false,
+        || scenario,
+        async |world| {
+            let mut load = JoinSet::new();
+            for rival in rivals {
+                let (world, client) = (Rc::clone(world), world.client(rival.place));
+                let mutex = (rival.mutex)(&client.keeper, &rival.name).lease(Lease::renewed(LEASE));
+                load.spawn_local(async move {
+                    loop {
+                        sleep(rival.pause.mul_f64(2.0 * fastrand::f64())).await;
+                        let _guard = match world.within_bound(&client, "acquiring one name", mutex.lock()).await {
+                            Ok(guard) => guard.unwrap(),
+                            Err(finding) => return world.report(finding),
+                        };
+                        sleep(rival.work).await;
+                    }
+                });
+            }
+            let client = world.client(0);
+            for _ in 0..3 {
+                sleep(ms(2_000)).await;
+                let set = set(&client.keeper);
+                let guard = world
+                    .within_bound(&client, "acquiring the set", set.lock())
+                    .await?
+                    .unwrap();
+                remaining = remaining.min(guard.remaining());
+                guard.unlock().await.unwrap();
+            }
+            load.shutdown().await;
+            Ok(())
+        },
+    );
+    assert_eq!(outcome.finding, None);
+    println!("longest wait {:?}", outcome.longest_wait);
+    remaining
+}
+
+#[test(model = Store::ALL.into_iter().flat_map(|store| [(store, 30), (store, 50)]))]
+fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (Store, usize)) {
+    let names = || (0..count).map(|number| format!("name-{number}"));
+    let rival = |name| Rival {
+        place: 1,
+        mutex: |keeper, name| keeper.mutex(name),
+        name,
+        work: ms(500),
+        pause: ms(1_500),
+    };
+    serve(store, ms(1), names().map(rival).collect(), |keeper| {
+        keeper.multi_mutex(names())
+    });
+}
+
+/// Each of the processes always waits for `a` and for `b`.
+fn queues(processes: usize, work: Duration) -> Vec<Rival> {
+    let rival = |place, name: &str| Rival {
+        place,
+        mutex: |keeper, name| keeper.fair_mutex(name),
+        name: name.to_owned(),
+        work,
+        pause: Duration::ZERO,
+    };
+    (1..=processes)
+        .flat_map(|place| [rival(place, "a"), rival(place, "b")])
+        .collect()
+}
+
+fn a_and_b(keeper: &Keeper) -> MultiLock {
+    MultiLock::new()
+        .mutex(keeper.fair_mutex("a"))
+        .mutex(keeper.fair_mutex("b"))
+}
+
+#[test(model = [Store::Redis, Store::Etcd, Store::ZooKeeper, Store::Postgres])]
+fn two_names_are_served_if_each_has_a_queue_of_three_seconds(store: Store) {
+    serve(store, ms(1), queues(4, ms(1_000)), a_and_b);
+}
+
+#[test(model = SESSION_STORES)]
+fn two_names_are_served_by_a_distant_store(store: Store) {
+    serve(store, ms(150), queues(3, ms(100)), |keeper| {
+        keeper.multi_mutex(["a", "b"])
+    });
+}
+
+/// Both times are shorter than one queue, so the set is served only if it refreshes the member that it keeps.
+#[test(model = [Store::Redis, Store::Etcd].into_iter().flat_map(|store| [(store, true), (store, false)]))]
+fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fixed): (Store, bool)) {
+    const LIFETIME: Duration = ms(1_000);
+    let set = |keeper: &Keeper| match is_fixed {
+        true => a_and_b(keeper).lease(Lease::fixed(LIFETIME)).margin(ms(20)),
+        false => a_and_b(keeper).max_hold(LIFETIME),
+    };
+    // A lease is also shortened by its margin and the allowance for drift.
+    let reserved = if is_fixed { ms(20 + 12) } else { Duration::ZERO };
+    let remaining = serve(store, ms(1), queues(4, ms(1_000)), set);
+    assert!(remaining >= LIFETIME - LIFETIME / 10 - reserved, "{remaining:?}");
+}
+
+#[test(model = Store::ALL)]
+fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
+    let scenario = || Scenario::new(store, Object::MultiMutex);
+    let outcome = run_with(0, false, scenario, async |world| {
+        let keeper = world.client(0).keeper;
+        let times = async |count: usize| {
+            let (set, began) = (
+                keeper.multi_mutex((0..count).map(|name| format!("{count}:{name}"))),
+                world.now(),
+            );
+            let (guard, locked) = (set.lock().await.unwrap(), world.now());
+            guard.unlock().await.unwrap();
+            [locked - began, world.now() - locked]
+        };
+        // The first call connects.
+        times(2).await;
+        let round_trip = ms(2);
+        assert_eq!([times(1).await, times(10).await], [[round_trip; 2]; 2]);
+        Ok(())
+    });
+    assert_eq!(outcome.finding, None);
+}
