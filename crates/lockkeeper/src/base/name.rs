@@ -10,8 +10,13 @@ pub(crate) const MAX_NAME_BYTES: usize = 512;
 
 const MAX_PREFIX_BYTES: usize = 128;
 
-/// The starts of the helper keys that the steps of other names overwrite.
-const RESERVED: [&str; 3] = ["lockkeeper_clock:", "lockkeeper_token:", "lockkeeper_yield:"];
+/// The starts of Redisson's helper keys.
+const REDISSON_HELPERS: [&str; 4] = [
+    "redisson_lock_queue:",
+    "redisson_lock_timeout:",
+    "redisson_lock_token:",
+    "redisson_unlock_latch:",
+];
 
 /// What a keeper puts before each name on the server. It is empty by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +30,8 @@ impl Prefix {
             let why = "it must not contain spaces, control characters or any of *?[]\\";
             return Err(Error::invalid("prefix", why));
         }
-        check_key("prefix", text)?;
+        check_braces("prefix", text)?;
+        check_start("prefix", text)?;
         Ok(Self(text.to_owned()))
     }
 
@@ -37,9 +43,6 @@ impl Prefix {
     ///
     /// The braces of each part are valid by themselves, so the first hash tag of the whole is valid too.
     pub(crate) fn name(&self, text: &str) -> Result<Name, Error> {
-        if self.0.is_empty() {
-            return Name::new(text);
-        }
         check_name(text)?;
         let name = Name::from_parts(&self.0, text);
         let length = name.stored.len();
@@ -47,7 +50,7 @@ impl Prefix {
             let why = format!("with its prefix it has {length} bytes, and at most {MAX_NAME_BYTES} are allowed");
             return Err(Error::invalid("name", why));
         }
-        check_key("name", &name.stored)?;
+        check_unreserved(&name.stored)?;
         Ok(name)
     }
 }
@@ -63,7 +66,7 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// A name without a prefix. A user's name comes from [`Prefix::name`].
+    /// A name without a prefix, which may be reserved. A user's name comes from [`Prefix::name`].
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         check_name(text)?;
         Ok(Self {
@@ -128,15 +131,42 @@ fn check_name(text: &str) -> Result<(), Error> {
         return Err(Error::invalid("name", "it is empty"));
     }
     Error::check_length("name", text, MAX_NAME_BYTES)?;
-    check_key("name", text)
+    check_braces("name", text)
 }
 
-/// Checks that an object's key may start with `text`. `what` names the text in an error.
-fn check_key(what: &'static str, text: &str) -> Result<(), Error> {
-    if let Some(start) = RESERVED.iter().find(|start| text.starts_with(*start)) {
-        let why = format!("keys that start with {start} are reserved for Lockkeeper's own records");
-        return Err(Error::invalid(what, why));
+/// Checks that an object under this key cannot touch the helper keys of another name.
+pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
+    check_start("name", key)?;
+    let Some((before, (tag, after))) = key
+        .split_once('{')
+        .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+    else {
+        return Ok(());
+    };
+    if before.is_empty() && after.is_empty() {
+        let why = format!("it would share the queue and other helper keys of the name {tag:?}; omit the braces");
+        return Err(Error::invalid("name", why));
     }
+    let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    if after.ends_with(":timeout") || without_number.ends_with(":rwlock_timeout:") {
+        let why = "after a hash tag, :timeout and :rwlock_timeout:N end the helper keys of other names; choose \
+                   another ending";
+        return Err(Error::invalid("name", why));
+    }
+    Ok(())
+}
+
+/// Checks that `text` does not start like a helper key. `what` names the text in an error.
+fn check_start(what: &'static str, text: &str) -> Result<(), Error> {
+    let start = text.split_inclusive(':').next().unwrap_or_default();
+    if start.starts_with("lockkeeper_") && start.ends_with(':') || REDISSON_HELPERS.contains(&start) {
+        let why = format!("keys that start with {start:?} are reserved for the helper keys of other names");
+        return Err(Error::invalid(what, why + "; choose another start"));
+    }
+    Ok(())
+}
+
+fn check_braces(what: &'static str, text: &str) -> Result<(), Error> {
     if !braces_keep_one_slot(text) {
         return Err(Error::invalid(
             what,
@@ -249,11 +279,20 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_keys_are_reserved() {
-        assert_invalid(Name::new("lockkeeper_clock:a"), "name: keys that start with");
+    fn the_whole_key_decides_whether_a_name_is_reserved() {
+        let name = |prefix, text| Prefix::new(prefix).unwrap().name(text);
         assert_invalid(Prefix::new("lockkeeper_clock:"), "prefix: keys that start with");
-        let split = Prefix::new("lockkeeper_").unwrap().name("clock:a");
-        assert_invalid(split, "name: keys that start with");
+        assert_invalid(name("{shop}:", "job:timeout"), "name: after a hash tag");
+        assert_invalid(name("", "{job}"), "name: it would share");
+        for (prefix, text) in [
+            ("", "job:timeout"),
+            ("", "lockkeeper_tests"),
+            ("", "redisson_lock:job"),
+            ("shop:", "{job}"),
+            ("shop:", "redisson_lock_token:{job}"),
+        ] {
+            assert!(name(prefix, text).is_ok(), "{prefix}{text}");
+        }
     }
 
     #[test]
@@ -271,12 +310,10 @@ mod tests {
             }
         }
 
-        /// Redisson's rule lets `x` and `{x}` share helper keys, and no other two names.
         #[test]
-        fn distinct_names_have_distinct_keys(a in "[a-c{}:]{1,8}", b in "[a-c{}:]{1,8}") {
-            if let (Ok(first), Ok(second)) = (Name::new(&a), Name::new(&b)) {
-                let wrapped = a == format!("{{{b}}}") || b == format!("{{{a}}}");
-                prop_assert_eq!(a == b || wrapped, first.prefixed("x") == second.prefixed("x"));
+        fn distinct_names_have_distinct_keys(a in "[a{}]{1,4}", b in "[a{}]{1,4}") {
+            if let (Ok(first), Ok(second)) = (Prefix::default().name(&a), Prefix::default().name(&b)) {
+                prop_assert_eq!(a == b, first.prefixed("x") == second.prefixed("x"));
             }
         }
     }

@@ -34,8 +34,9 @@ pub(crate) enum Action {
     RemoveLatch,
     /// Adopts and returns the token of a hold that several servers granted.
     ///
-    /// The idempotency key is the owner id, which must hold the lock.
-    RaiseToken(u64),
+    /// The idempotency key is the owner id, which must hold the lock. `granted_at` is the time of the server that
+    /// chose the token, in microseconds.
+    RaiseToken { token: u64, granted_at: u64 },
     /// An operation on a barrier.
     Barrier(BarrierAction),
     /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
@@ -57,7 +58,7 @@ impl Action {
     pub(crate) const fn is_change(self) -> bool {
         match self {
             Self::Count | Self::AwaitLatch { .. } | Self::CountPermits => false,
-            Self::RaiseToken(_) => false,
+            Self::RaiseToken { .. } => false,
             // A participant's seat already makes its steps idempotent.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => true,

@@ -151,16 +151,8 @@ fn show_skips_the_unlock_latches_of_redisson() {
         assert_eq!(holder.ended().0.code(), Some(0));
         assert_eq!(show(&server, name)["state"], "free");
     }
-    // Inspecting such a key by its name reports its kind and no holders.
-    for number in [0, 1] {
-        let found = show(&server, &latch("mutex", number));
-        assert_eq!(
-            (&found["kind"], &found["state"]),
-            (&"redisson_unlock_latch".into(), &"set".into())
-        );
-        assert!(found["holders"].as_array().unwrap().is_empty(), "{found}");
-        assert_eq!(code(&run(&server, &["unlock", "--force", &latch("mutex", number)])), 1);
-    }
+    // Such a key is no name.
+    assert_eq!(code(&run(&server, &["unlock", "--force", &latch("mutex", 0)])), 64);
     let left = runtime.block_on(server.keys());
     let latches = left.iter().filter(|key| key.starts_with("redisson_unlock_latch:"));
     assert_eq!(latches.count(), (names.len() + 1) * 1_000, "none was touched");

@@ -29,7 +29,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         parties: participants(store, &target),
         content,
     };
-    recipes::inspect(name, stored)
+    recipes::inspect(stored)
 }
 
 fn participants(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {

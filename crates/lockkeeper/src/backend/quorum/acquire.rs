@@ -1,7 +1,8 @@
 //! Acquires a lock on a majority of the nodes.
 //!
-//! The first round acquires on all nodes under one owner id. The second round writes the highest granted token back to
-//! a majority. Any later majority includes one of these nodes, so the next holder gets a higher token.
+//! The first round acquires on all nodes under one owner id, and [`grants`](super::grants) chooses the token. The second
+//! round writes that token back to a majority. Any later majority includes one of these nodes, so the next holder gets a
+//! higher token.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use super::broadcast::Broadcast;
+use super::grants::NodeGrants;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
 use super::{DUPLICATE_NODE, QuorumCall};
@@ -24,8 +26,7 @@ const REFUSED_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
 struct FirstRound {
-    /// The nodes that granted, each with its token.
-    grants: Vec<(usize, u64)>,
+    grants: NodeGrants,
     /// The refusals, ordered by time left.
     refusals: Vec<Busy>,
 }
@@ -38,17 +39,19 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     state.refused.store(false, Ordering::Release);
 
     let result = match first_round(call, step, &state).await {
-        Ok(FirstRound { grants, .. }) if grants.len() >= quorum.majority => {
-            let token = write_back_token(call, step, &state, &grants).await?;
-            quorum.backoff.reset(&step.target.name);
-            // `in_flight` stays unanswered, so the release will be repeated until every node is clean.
-            return Ok(Acquired::granted(token, 1));
-        }
         Ok(FirstRound { grants, refusals }) => {
+            if let Some((token, node)) = grants.chosen() {
+                // A repeated request keeps the token of its first grant.
+                let token = state.token.get().copied().unwrap_or(token);
+                write_back_token(call, step, &grants, token, state.nodes[node].held_at()).await?;
+                quorum.backoff.reset(&step.target.name);
+                // `in_flight` stays unanswered, so the release will be repeated until every node is clean.
+                return Ok(Acquired::granted(*state.token.get_or_init(|| token), 1));
+            }
             state.refused.store(true, Ordering::Release);
             // A majority is free when this record expires, unless it is renewed.
-            let mut busy = refusals[quorum.majority - grants.len() - 1];
-            let is_split = !grants.is_empty();
+            let mut busy = refusals[quorum.majority - grants.count() - 1];
+            let is_split = grants.count() > 0;
             busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
             Ok(Acquired::Busy(busy))
         }
@@ -74,11 +77,11 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
     }
     let majority = call.quorum.majority;
     let mut tally = NodeTally::new(&call.quorum);
-    let (mut grants, mut refusals) = (Vec::new(), Vec::new());
+    let (mut grants, mut refusals) = (NodeGrants::new(majority), Vec::new());
     while let Some((node, reply)) = broadcast.next().await {
         match reply.and_then(Acquire::reply) {
             Ok(Acquired::Granted { first_token, .. } | Acquired::InSession { first_token, .. }) => {
-                grants.push((node, first_token));
+                grants.add(node, first_token);
             }
             Ok(Acquired::Busy(busy)) => {
                 tally.set(node, NodeOutcome::Busy);
@@ -88,21 +91,19 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             }
             Err(error) => tally.failed(node, &error),
         }
-        let replied = grants.len() + refusals.len();
-        if grants.len() >= majority || replied + broadcast.pending() < majority {
+        let replied = grants.count() + refusals.len();
+        if grants.count() >= majority || replied + broadcast.pending() < majority {
             break;
         }
         if replied >= majority {
-            let is_refused = grants.len() + broadcast.pending() < majority;
+            let is_refused = grants.count() + broadcast.pending() < majority;
             broadcast.limit_wait(if is_refused { REFUSED_GRACE } else { UNDECIDED_GRACE });
         }
     }
-    if grants.len() + refusals.len() >= majority {
+    if grants.count() + refusals.len() >= majority {
         return Ok(FirstRound { grants, refusals });
     }
-    for (node, _) in grants {
-        tally.set(node, NodeOutcome::Done);
-    }
+    grants.report(&mut tally);
     if state.is_clean() {
         Err(tally.no_quorum())
     } else {
@@ -156,28 +157,25 @@ pub(super) async fn acquire_on_node(
     Ok(answer.reply)
 }
 
-/// Makes a majority adopt the token of the hold, and returns it.
+/// Makes a majority adopt the token of the hold, which a node chose at its time `granted_at`.
 ///
 /// Only nodes on which the owner holds the lock count. Another node may already have granted a lower token to the next
 /// holder.
 async fn write_back_token(
     call: &QuorumCall,
     step: &Acquire,
-    state: &OwnerState,
-    grants: &[(usize, u64)],
-) -> Result<u64, StepError> {
-    let highest = grants.iter().map(|(_, token)| *token).max().unwrap_or(0);
-    // A repeated request keeps the token of its first grant.
-    let token = state.token.get().copied().unwrap_or(highest);
-
+    grants: &NodeGrants,
+    token: u64,
+    granted_at: u64,
+) -> Result<(), StepError> {
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(&call.quorum);
-    for node in 0..state.nodes.len() {
-        if grants.contains(&(node, token)) {
+    for node in 0..call.quorum.nodes.len() {
+        if grants.has_reached(node, token) {
             tally.set(node, NodeOutcome::Done);
             continue;
         }
-        let raise = Operation::new(&step.target, Action::RaiseToken(token), &step.owner);
+        let raise = Operation::new(&step.target, Action::RaiseToken { token, granted_at }, &step.owner);
         let call = call.clone();
         broadcast.send(node, async move { call.on_node(node, raise.into()).await.map(drop) });
     }
@@ -190,5 +188,5 @@ async fn write_back_token(
             return Err(tally.no_quorum_with_effect());
         }
     }
-    Ok(*state.token.get_or_init(|| token))
+    Ok(())
 }

@@ -7,6 +7,7 @@
 mod acquire;
 mod backoff;
 mod broadcast;
+mod grants;
 mod inspect;
 mod node;
 mod owner_state;

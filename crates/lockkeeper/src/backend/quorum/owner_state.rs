@@ -128,6 +128,11 @@ impl NodeState {
         self.held_at.fetch_max(server_time, Ordering::AcqRel);
     }
 
+    /// The last time at which the node had a record of the owner.
+    pub(super) fn held_at(&self) -> u64 {
+        self.held_at.load(Ordering::Acquire)
+    }
+
     pub(super) fn note_refused(&self) {
         self.has_refused.store(true, Ordering::Release);
     }

@@ -5,23 +5,21 @@ use std::time::Duration;
 
 use super::{barrier, election, rwlock};
 use crate::backend::recipes::stored::{
-    BARRIER_MODE, ELECTION_MODE, GrantRecord, KeyContent, LeasedPermits, READ_MODE, StoredKeys, UNLOCK_LATCH,
-    WRITE_MODE, grant_field, is_cooldown_marker, is_data, is_unlock_latch, parse_counter,
+    BARRIER_MODE, ELECTION_MODE, GrantRecord, KeyContent, LeasedPermits, READ_MODE, StoredKeys, WRITE_MODE,
+    grant_field, is_cooldown_marker, is_data, parse_counter,
 };
 use crate::base::kind::ObjectKind;
-use crate::base::name::Name;
 use crate::base::owner::{has_owner_shape, may_be_plain, process_of};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, Layout, all_specs};
 
-pub(crate) fn inspect(name: &Name, mut stored: StoredKeys) -> Inspection {
+pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let grant = take_grant(&mut stored.content).or(stored.grant);
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
         KeyContent::Other(kind) => ObjectKind::Other(kind).into(),
-        KeyContent::Text(text) if is_unlock_latch(name.stored(), text) => ObjectKind::Other(UNLOCK_LATCH).into(),
         KeyContent::Text(text) => match number(text, &stored) {
             Some(found) => found,
             None => lock(Layout::Plain, vec![Holder::new(text.clone(), stored.time_left)], stored),

@@ -1,19 +1,12 @@
 //! The keys and channels of an object on Redis.
 
 use crate::base::kind::ObjectKind;
-use crate::base::name::Name;
+use crate::base::name::{Name, check_unreserved};
 use crate::base::owner::Owner;
 use crate::engine::{Layout, ObjectSpec, Target, Topic};
 
 /// The prefix of a fair mutex's queue key, which reveals the mutex even while it has no holder.
 pub(crate) const FAIR_QUEUE_PREFIX: &str = "redisson_lock_queue:";
-
-/// The prefixes of Redisson's other helper keys.
-const HELPER_PREFIXES: [&str; 3] = [
-    "redisson_lock_token:",
-    "redisson_lock_timeout:",
-    "redisson_unlock_latch:",
-];
 
 /// The start of the clock key wherever one script may use keys of different slots. The keeper's prefix follows.
 ///
@@ -36,8 +29,7 @@ impl ObjectKeys {
         Self {
             channel: channel(spec, name),
             clock: [CLOCK_KEY, name.prefix()].concat(),
-            // The locks `x` and `{x}` share their other helper keys, but must not share a record.
-            grant: name.prefixed("lockkeeper_token") + if name.has_tag() { ":" } else { "" },
+            grant: name.prefixed("lockkeeper_token"),
             peer_token: name.prefixed("redisson_lock_token"),
             queue: name.prefixed("lockkeeper_queue"),
             fair_queue: name.prefixed("redisson_lock_queue"),
@@ -226,20 +218,33 @@ pub(crate) fn name_of(key: &str) -> Option<&str> {
         let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
         return Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name));
     }
-    let is_ours = key.starts_with("lockkeeper_") && key.contains(':');
-    let is_helper = is_ours || HELPER_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
-    (!is_helper && !is_read_hold(key)).then_some(key)
-}
-
-/// Whether `key` belongs to one read hold: `{name}:uuid:number:rwlock_timeout:1`.
-fn is_read_hold(key: &str) -> bool {
-    let parts = key.rsplit_once(':');
-    parts.is_some_and(|(start, number)| start.ends_with(":rwlock_timeout") && number.parse::<u64>().is_ok())
+    check_unreserved(key).is_ok().then_some(key)
 }
 
 #[cfg(all(test, repository))]
 mod tests {
-    use super::name_of;
+    use lockkeeper_testkit::assert_invalid;
+
+    use super::*;
+    use crate::base::name::Prefix;
+    use crate::engine::MUTEX;
+
+    /// A lock under such a name would break the other object, or be broken by it.
+    #[test]
+    fn no_helper_key_is_accepted_as_a_name() {
+        let (prefix, owner) = (Prefix::default(), Owner::from_text("6f0a:1"));
+        for name in ["victim", "{orders}:victim"] {
+            let target = Target::new(&MUTEX, prefix.name(name).unwrap());
+            let mut keys = target.possible_keys();
+            keys.retain(|key| key != name && *key != target.hold_key_prefix());
+            keys.extend([target.hold_key(&owner), target.clock_key().to_owned()]);
+            keys.push(target.name.prefixed("redisson_unlock_latch") + ":6f0a");
+            keys.extend(["lockkeeper_process:6f0a", "lockkeeper_probe:{6f0a}"].map(str::to_owned));
+            for key in keys {
+                assert_invalid(prefix.name(&key), "name: ");
+            }
+        }
+    }
 
     #[test]
     fn helper_keys_are_skipped_and_fair_queues_yield_their_name() {

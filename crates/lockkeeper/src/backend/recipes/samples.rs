@@ -53,7 +53,10 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
 /// One sample of each operation of an object, ordered so that the later ones find state to work on.
 pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     match spec.kind {
-        ObjectKind::Mutex | ObjectKind::JobLock => vec![Action::RaiseToken(7)],
+        ObjectKind::Mutex | ObjectKind::JobLock => vec![Action::RaiseToken {
+            token: 7,
+            granted_at: 7,
+        }],
         ObjectKind::Latch => vec![
             Action::SetCount(3),
             Action::Count,

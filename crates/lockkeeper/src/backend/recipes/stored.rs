@@ -41,15 +41,6 @@ impl Cooldown {
     }
 }
 
-/// The prefix of the keys in which Redisson stores the result of an unlock. Old versions leave thousands behind.
-pub(crate) const UNLOCK_LATCH: &str = "redisson_unlock_latch";
-
-/// Whether a key and its value are such a stored result, and so not a lock.
-pub(crate) fn is_unlock_latch(name: &str, text: &str) -> bool {
-    let rest = name.strip_prefix(UNLOCK_LATCH);
-    matches!(text, "0" | "1") && rest.is_some_and(|rest| rest.starts_with(':'))
-}
-
 /// Follows the owner id in the name of the field that has its grant record.
 pub(crate) const GRANT_SUFFIX: &str = ":token";
 

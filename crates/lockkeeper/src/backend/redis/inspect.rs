@@ -23,7 +23,7 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     run(connection, &call, sent, &|reply| {
         (reply.status == Status::Done).then_some(())?;
         let stored = read(reply.rest, reply.server_time)?;
-        Some(Reply::Inspected(Box::new(recipes::inspect(name, stored))))
+        Some(Reply::Inspected(Box::new(recipes::inspect(stored))))
     })
     .await
 }

@@ -56,7 +56,7 @@ use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::lock;
-use crate::base::name::Name;
+use crate::base::name::{Name, check_unreserved};
 use crate::base::owner::Owner;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
@@ -316,7 +316,7 @@ impl Engine for SessionEngine {
         let page = self.start(async move |engine| {
             let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
             // These are the records of processes.
-            names.retain(|name| !(name.starts_with("lockkeeper_") && name.contains(':')));
+            names.retain(|name| check_unreserved(name).is_ok());
             Ok((names, next))
         });
         self.within(limit, page)

@@ -60,7 +60,7 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
         },
         Step::ForceRelease(ForceRelease(target)) => of(CallKind::ForceRelease, target),
         Step::Operate(step) => {
-            let is_raise = matches!(step.action, Action::RaiseToken(_));
+            let is_raise = matches!(step.action, Action::RaiseToken { .. });
             let kind = if is_raise {
                 CallKind::RaiseToken
             } else {

@@ -1,26 +1,126 @@
 //! Tokens rise although each node has its own.
 
-use lockkeeper::{NodeOutcome, Unlocked};
+use std::time::Duration;
+
+use lockkeeper::simulation::ModelServer;
+use lockkeeper::{NodeOutcome, Refusal, Unlocked};
 
 use super::{Nodes, QUORUMS, THREE, assert_outage, outcomes, write_backs};
-use crate::fixture::{acquires, ms, timed};
+use crate::fixture::{Bed, Client, acquires, ms, secs, timed};
+
+const DAY: Duration = secs(86_400);
+
+/// The last token but one.
+const NEARLY_LAST: u64 = (1 << 53) - 2;
+
+/// The token that the last node's clock will reach after `lead`.
+fn token_in(bed: &Bed, lead: Duration) -> u64 {
+    let time = bed.model.servers().last().unwrap().time() + lead;
+    time.as_micros().try_into().unwrap()
+}
+
+async fn lock_once(client: &Client, name: &str) -> u64 {
+    let guard = client.mutex(name).try_lock().await.unwrap();
+    let token = guard.token().get();
+    guard.unlock().await.unwrap();
+    token
+}
 
 #[test(paused, model = QUORUMS)]
 async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes) {
-    const AHEAD: u64 = 1 << 52;
     for ahead in nodes.majority() {
         let bed = nodes.bed();
-        bed.node(ahead).reserve_tokens("a", AHEAD);
+        let high = token_in(&bed, secs(3_000));
+        bed.node(ahead).reserve_tokens("a", high);
         let first = bed.client();
         (nodes.majority().end..nodes.0).for_each(|node| first.link.partition_from(node));
         let guard = first.mutex("a").lock().await.unwrap();
-        assert_eq!(guard.token().get(), AHEAD + 1);
+        assert_eq!(guard.token().get(), high + 1);
         guard.unlock().await.unwrap();
         // The two majorities share only one node.
         nodes.minority().for_each(|node| bed.network.stop(node));
         let next = bed.client().mutex("a").lock().await.unwrap();
-        assert_eq!(next.token().get(), AHEAD + 2);
+        assert_eq!(next.token().get(), high + 2);
+        assert!(lock_once(&bed.client(), "b").await < token_in(&bed, ms(1)));
     }
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
+    let faults: [fn(&ModelServer); 4] = [
+        |node| node.set_text("redisson_lock_token:{a}", &NEARLY_LAST.to_string(), None),
+        |node| node.reserve_tokens("a", NEARLY_LAST),
+        // The mark.
+        |node| node.reserve_tokens("", NEARLY_LAST),
+        |node| node.step_clock_forward(DAY),
+    ];
+    for (fault, first) in faults
+        .into_iter()
+        .flat_map(|fault| nodes.majority().map(move |first| (fault, first)))
+    {
+        let bed = nodes.bed();
+        nodes.minority().for_each(|node| fault(bed.node(first + node)));
+        let (client, mut last) = (bed.client(), 0);
+        for name in ["a", "b", "a", "b", "a"] {
+            let token = lock_once(&client, name).await;
+            assert!(last < token && token < token_in(&bed, ms(1)), "{token} after {last}");
+            last = token;
+        }
+    }
+}
+
+/// The other node may be the only one that knows the last token, so neither token can be used.
+#[test(paused)]
+async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
+    let bed = THREE.bed();
+    bed.node(0).reserve_tokens("a", 1 << 52);
+    bed.network.stop(2);
+    let client = bed.client();
+    let error = client.mutex("a").try_lock().await.unwrap_err();
+    use NodeOutcome::{Done, Refused, Unreachable};
+    assert!(
+        matches!(&*outcomes(&error), [Refused(Refusal::Other, _), Done, Unreachable(_)]),
+        "{error:?}"
+    );
+    assert!(lock_once(&client, "b").await < token_in(&bed, ms(1)));
+    bed.nothing_left().await;
+}
+
+#[test(paused)]
+async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
+    let bed = THREE.bed();
+    bed.node(0).reserve_tokens("a", 1 << 52);
+    bed.node(2).occupy("a", bed.layout, Some(secs(1)));
+    let mutex = bed.client().mutex("a");
+    assert!(mutex.try_lock().await.unwrap_err().is_contention());
+    assert!(mutex.lock().await.unwrap().token().get() < token_in(&bed, ms(1)));
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_name_that_is_far_ahead_on_a_majority_stays_ahead_alone(nodes: Nodes) {
+    const HIGH: u64 = 1 << 52;
+    let bed = nodes.bed();
+    nodes
+        .majority()
+        .for_each(|node| bed.node(node).reserve_tokens("a", HIGH));
+    let client = bed.client();
+    assert_eq!(lock_once(&client, "a").await, HIGH + 1);
+    nodes.minority().for_each(|node| bed.network.stop(node));
+    assert_eq!(lock_once(&client, "a").await, HIGH + 2);
+    assert!(lock_once(&client, "b").await < token_in(&bed, ms(1)));
+}
+
+#[test(paused)]
+async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
+    let bed = THREE.bed();
+    bed.node(0).step_clock_back(DAY);
+    let client = bed.client();
+    let last = lock_once(&client, "a").await;
+    // The node has learnt the others' time, so it can stand in for one of them.
+    bed.network.stop(1);
+    assert!(lock_once(&client, "a").await > last);
+    lock_once(&client, "b").await;
+    assert_eq!(bed.node(0).members("lockkeeper_clock:{aaaa}:"), [""]);
 }
 
 #[test(paused, model = QUORUMS)]
@@ -41,7 +141,7 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
 async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
     let bed = THREE.bed();
     bed.node(0).occupy("a", bed.layout, None);
-    bed.node(1).reserve_tokens("a", 1 << 52);
+    bed.node(1).reserve_tokens("a", token_in(&bed, secs(60)));
     bed.network.on(write_backs("a").on_node(2)).black_hole();
     let client = bed.client();
     let error = client.mutex("a").try_lock().await.unwrap_err();

@@ -17,7 +17,7 @@
 -- Cost     12 commands, 11 when it opens, O(1) and O(subscribers).
 return change_count(function(count)
   if count > 1 then
-    call('DECR', KEYS[1])
+    call('DECRBY', KEYS[1], '1')
     refresh_kind('latch')
   elseif count == 1 then
     end_latch('open', '${OPEN_MESSAGE}')

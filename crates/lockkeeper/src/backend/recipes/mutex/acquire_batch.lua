@@ -14,10 +14,12 @@
 --                 {2, server time}                    the use-by has passed or is too far ahead
 --
 -- Cost            5 commands, and 2 or 3 per mutex, each O(log(blocks)) per key.
+
+-- The uncontended case.
 local may_expire
 return grant_batch(function(_, key, owner, record, expiry)
-  -- A forbidden PEXPIREAT must fail the script before a lock exists without expiry.
-  may_expire = may_expire or call('PEXPIREAT', key, expiry)
-  call('HSET', key, owner, '1', owner .. '${GRANT_SUFFIX}', record)
-  call('PEXPIREAT', key, expiry)
+  -- The first PEXPIREAT changes nothing. It shows that the locks will get their expiry.
+  may_expire = may_expire or pcall('PEXPIREAT', key, expiry) == 0
+  local is_written = may_expire and pcall('HSET', key, owner, '1', owner .. '${GRANT_SUFFIX}', record) == 2
+  return is_written and call('PEXPIREAT', key, expiry)
 end)

@@ -78,14 +78,14 @@ impl Steps for MutexSteps {
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        let Action::RaiseToken(token) = step.action else {
+        let Action::RaiseToken { token, granted_at } = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
         let owner = &step.idempotency_key;
         if held_by(store, &step.target, owner.as_str()) != Ok(HeldBy::Caller) {
             return Err(StepError::none(Cause::NotHeld));
         }
-        token::raise(store, &step.target, owner, token)?;
+        token::raise(store, &step.target, owner, token, granted_at)?;
         Ok(Outcome::Number(signed(token)))
     }
 }

@@ -5,12 +5,13 @@
 --
 -- ARGV[1]  the token
 -- ARGV[2]  owner id
+-- ARGV[3]  the time of the server that chose the token, in microseconds
 --
 -- Reply    {0, server time, token}  done
 --          {4, server time}         this owner does not hold the lock here
 --          TOKENEXHAUSTED           the clock key is invalid
 --
--- Cost     up to 7 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
+-- Cost     up to 10 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
 local field = ARGV[2] .. '${GRANT_SUFFIX}'
 if kind_of(KEYS[1]) ~= 'hash' or call('HEXISTS', KEYS[1], ARGV[2]) == 0 then
   return {4, now}

@@ -62,11 +62,11 @@ impl Calls for MutexSteps {
 /// Calls the script of either layout that adopts the token of a quorum.
 pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<ScriptCall, StepError> {
     let (target, owner) = (&step.target, &step.idempotency_key);
-    let Action::RaiseToken(token) = step.action else {
+    let Action::RaiseToken { token, granted_at } = step.action else {
         return Err(StepError::not_offered(target));
     };
     let keys = [target.key(), target.clock_key()];
-    Ok(script.call_joined(&keys, target.grant_key().as_slice(), &[&token, owner]))
+    Ok(script.call_joined(&keys, target.grant_key().as_slice(), &[&token, owner, &granted_at]))
 }
 
 /// Calls the cooldown script of either layout.

@@ -18,15 +18,20 @@
 --
 -- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)). Works when
 --          the server is out of memory.
+
+-- The uncontended case.
+if ARGV[2] == '' and are_absent(KEYS[3], KEYS[6], KEYS[7]) and end_hold(KEYS[1], ARGV[1]) then
+  return {0, now, publish(KEYS[2], '0')}
+end
+
+-- The general case.
 local has_entry = ARGV[2] ~= ''
 if has_entry then
   pcall('ZREM', KEYS[3], ARGV[2])
 end
 local was_held, removed = end_hold(KEYS[1], ARGV[1])
 if was_held then
-  -- A user who may not read these keys can still release.
-  local waiters = pcall('EXISTS', KEYS[3], KEYS[6], KEYS[7])
-  if waiters == 0 or type(waiters) == 'table' then
+  if are_absent(KEYS[3], KEYS[6], KEYS[7]) then
     return {0, now, publish(KEYS[2], '0')}
   end
   local message = hand_off()

@@ -11,6 +11,8 @@
 --
 -- Cost            2 commands per mutex, 3 if any has waiters, O(1) and O(subscribers). Works when the server is out of
 --                 memory.
+
+-- The uncontended case.
 return release_batch(3, function(_, key, owner)
   return end_hold(key, owner)
 end)

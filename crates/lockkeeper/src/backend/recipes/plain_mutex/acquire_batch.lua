@@ -15,8 +15,9 @@
 --                 {2, server time}                    the use-by has passed or is too far ahead
 --
 -- Cost            4 commands, and 2 or 3 per mutex, each O(log(blocks)) per key.
+
+-- The uncontended case.
 local before_records = 3 * (#ARGV - 3)
 return grant_batch(function(i, key, owner, record, expiry)
-  call('SET', key, owner, 'PXAT', expiry)
-  call('SET', KEYS[before_records + i], record, 'PXAT', expiry)
+  return pcall('SET', key, owner, 'PXAT', expiry).ok and call('SET', KEYS[before_records + i], record, 'PXAT', expiry)
 end)

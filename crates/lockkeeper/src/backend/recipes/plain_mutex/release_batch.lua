@@ -12,6 +12,8 @@
 --
 -- Cost            3 commands per mutex, 4 if any has waiters, O(1) and O(subscribers). Works when the server is out of
 --                 memory.
+
+-- The uncontended case.
 local before_records = 3 * #ARGV
 return release_batch(1, function(i, key, owner)
   return pcall('GETRANGE', key, '0', '255') == owner and type(pcall('DEL', key, KEYS[before_records + i])) == 'number'

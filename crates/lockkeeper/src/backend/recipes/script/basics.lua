@@ -5,7 +5,10 @@ local call = redis.call
 local pcall = redis.pcall
 
 -- The server time in seconds and microseconds: strings on Redis, integers on Dragonfly.
-local time = call('TIME')
+local time = pcall('TIME')
+if time.err then
+  return {err = time.err .. " ('time')"}
+end
 
 -- The server time in microseconds.
 local now = time[1] * 1000000 + time[2]

@@ -44,6 +44,14 @@ local function next_block(key, key_clock, key_peer, size)
   }
 end
 
+-- Removes names from the clock key whose tokens the mark has passed.
+local function prune_clock(key_clock)
+  local passed = call('ZRANK', key_clock, '') or 0
+  if passed > 0 then
+    call('ZREMRANGEBYRANK', key_clock, 0, math.min(passed, ${MAX_PRUNED_BLOCKS}) - 1)
+  end
+end
+
 -- Takes a block, so that all later tokens of its lock are higher. Returns the grant record.
 local function take_block(block)
   local key_clock, key_peer, mark = block.key_clock, block.key_peer, digits(block.mark)
@@ -53,11 +61,7 @@ local function take_block(block)
   else
     last = integer(block.last)
     call('ZADD', key_clock, mark, '', last, block.key)
-    -- A missing permission must not fail a release in the middle of its hand-off.
-    local passed = tonumber(pcall('ZRANK', key_clock, '')) or 0
-    if passed > 0 then
-      pcall('ZREMRANGEBYRANK', key_clock, 0, math.min(passed, ${MAX_PRUNED_BLOCKS}) - 1)
-    end
+    prune_clock(key_clock)
   end
   if key_peer then
     call('SET', key_peer, last, 'KEEPTTL')
@@ -115,7 +119,7 @@ local function grant(check, write, key_record)
   return {0, now, first, size}
 end
 
--- Raises the clock key KEYS[2] to the token ARGV[1], which other servers have granted to the holder. Returns the reply.
+-- Adopts the token ARGV[1], which another server has granted to the holder at its time ARGV[3]. Returns the reply.
 --   record         the grant record of the hold on this server
 --   write(record)  replaces it
 local function raise_token(record, write)
@@ -123,9 +127,15 @@ local function raise_token(record, write)
   if token < 1 or token >= ${NUMBER_LIMIT} then
     return redis.error_reply('ERR bad arguments')
   end
-  local added = pcall('ZADD', KEYS[2], 'GT', ARGV[1], '')
-  if type(added) == 'table' then
-    return is_failure(added) and added or exhausted()
+  local scores = pcall('ZMSCORE', KEYS[2], '')
+  if scores.err then
+    return is_failure(scores) and scores or exhausted()
+  end
+  if token <= math.max(token_after(scores[1]), ARGV[3] + 0) + ${MAX_MARK_STEP} then
+    call('ZADD', KEYS[2], 'GT', ARGV[1], '')
+  else
+    call('ZADD', KEYS[2], 'GT', ARGV[1], KEYS[1])
+    prune_clock(KEYS[2])
   end
   local first, _, since = parse_grant(record)
   if first and first < token then

@@ -8,13 +8,19 @@
 //!
 //! A library is split into paragraphs at empty lines, so its functions must not contain one. Each paragraph
 //! defines one `local` and may use only those above it.
+//!
+//! A script first checks its [`permissions`]. A body may begin with a part that comes before that check, and before the
+//! definitions that only the rest needs. That part starts with the line [`UNCONTENDED`], and ends at the line
+//! [`GENERAL`] or with the script. `uncontended.lua` has its rules.
+
+mod permissions;
 
 use std::sync::OnceLock;
 
 use redis::{Arg, Cmd, ToRedisArgs};
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::store::token::{MAX_PRUNED_BLOCKS, MIN_BLOCK};
+use crate::backend::recipes::store::token::{MAX_MARK_STEP, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
@@ -37,11 +43,16 @@ const COMMON: &[LuaLibrary] = &[
         TOKENS_EXHAUSTED,
         GRANT_SUFFIX,
         MIN_BLOCK,
+        MAX_MARK_STEP,
         MAX_PRUNED_BLOCKS
     ),
     library!("renewal.lua"),
-    library!("batch.lua"),
+    library!("uncontended.lua"),
 ];
+
+const UNCONTENDED: &str = "\n-- The uncontended case.\n";
+
+const GENERAL: &str = "\n-- The general case.\n";
 
 /// A script, and the command that runs it.
 pub(crate) type ScriptCall = (&'static Script, Cmd);
@@ -101,25 +112,29 @@ impl Script {
         (source, hash)
     }
 
-    /// Puts the library definitions that the script uses before its body, and fills in the constants.
+    /// Adds the library definitions that the script uses and the check of its permissions, and fills in the constants.
     ///
-    /// The others are left out, because the permissions of an object are derived from the commands in its scripts.
+    /// The other definitions are left out, because each costs time in every call, and because the permissions of an
+    /// object are derived from the commands in its scripts.
     fn assemble(&self) -> String {
         let header = self
             .file
             .split_inclusive('\n')
             .take_while(|line| line.starts_with("--"));
         let (header, body) = self.file.split_at(header.map(str::len).sum());
-        let mut paragraphs = vec![body];
-        let libraries = || COMMON.iter().chain(self.libraries).rev();
-        for definition in libraries().flat_map(|library| library.source.trim_end().rsplit("\n\n")) {
-            if let Some(name) = defined_name(definition)
-                && paragraphs.iter().any(|paragraph| uses(paragraph, name))
-            {
-                paragraphs.insert(0, definition);
-            }
-        }
-        let mut source = [header, &paragraphs.join("\n\n")].concat();
+        let (uncontended, general) = match body.strip_prefix(UNCONTENDED) {
+            Some(rest) => rest.split_once(GENERAL).unwrap_or((rest, "")),
+            None => ("", body),
+        };
+        let libraries = || COMMON.iter().chain(self.libraries);
+        let mut unused = Vec::from_iter(libraries().flat_map(|library| library.source.trim_end().split("\n\n")));
+        let [uncontended, general] = [uncontended, general].map(|part| with_definitions(part, &mut unused));
+        let check = match &*general {
+            "" => String::new(),
+            _ if std::env::var("NOCHECK").is_ok() => String::new(),
+            _ => permissions::check_of(&commands_in(&[&*uncontended, &general].concat())),
+        };
+        let mut source = [header, &uncontended, &check, &general].join("\n");
         for (placeholder, value) in libraries().flat_map(|library| library.constants) {
             source = source.replace(placeholder, &value.to_string());
         }
@@ -128,16 +143,7 @@ impl Script {
 
     /// The commands that the script runs, spelled as in an ACL rule.
     pub(crate) fn commands(&self) -> Vec<String> {
-        let calls = self.variant(false).0.split("call('").skip(1);
-        let command = |call: &str| {
-            let mut words = call.split('\'');
-            let command = words.next().unwrap_or_default().to_lowercase();
-            match &*command {
-                "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
-                _ => command,
-            }
-        };
-        calls.map(command).collect()
+        commands_in(self.variant(false).0)
     }
 
     /// Builds the `EVALSHA` command.
@@ -170,6 +176,32 @@ impl Script {
     pub(crate) fn load_command(&self, sharded: bool) -> Cmd {
         redis::cmd("SCRIPT").arg("LOAD").arg(self.variant(sharded).0).take()
     }
+}
+
+/// Puts the definitions that some code uses before it, and removes them from `unused`.
+fn with_definitions<'a>(code: &'a str, unused: &mut Vec<&'a str>) -> String {
+    let mut paragraphs = vec![code];
+    for index in (0..unused.len()).rev() {
+        if let Some(name) = defined_name(unused[index])
+            && paragraphs.iter().any(|paragraph| uses(paragraph, name))
+        {
+            paragraphs.insert(0, unused.remove(index));
+        }
+    }
+    paragraphs.join("\n\n")
+}
+
+/// The commands that some code runs, spelled as in an ACL rule.
+fn commands_in(code: &str) -> Vec<String> {
+    let command = |call: &str| {
+        let mut words = call.split('\'');
+        let command = words.next().unwrap_or_default().to_lowercase();
+        match &*command {
+            "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
+            _ => command,
+        }
+    };
+    code.split("call('").skip(1).map(command).collect()
 }
 
 /// How code refers to the `local` that a paragraph defines: `name(` for a function, `name` for a value.

@@ -6,6 +6,9 @@
 //!   tokens still rise after the clock steps back. Without the key, the server time alone keeps them rising.
 //! - A block reaches beyond the mark. It must not move it, or contended names would drive all tokens ahead of the
 //!   clock. So its last token is stored under its name. Later blocks remove that entry once the mark has passed it.
+//!
+//! The mark reaches all names, so only clocks move it. A token that is ahead for a reason of its own name, such as
+//! Redisson's token, is stored like a block.
 
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
@@ -23,6 +26,10 @@ pub(crate) const MIN_BLOCK: u32 = 16;
 
 /// How many entries one block removes from the clock key.
 pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
+
+/// A token from another server moves the mark only if it leads that server's clock or the mark by at most this many
+/// microseconds.
+pub(crate) const MAX_MARK_STEP: u64 = 1_000_000;
 
 /// Consecutive tokens that no hold has taken yet.
 #[derive(Clone, Copy, Debug)]
@@ -78,17 +85,26 @@ pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBloc
     };
     store.add_score(clock, MARK.to_owned(), mark, i64::max);
     if record.last() > block.mark {
-        store.add_score(clock, target.key().to_owned(), signed(record.last()), i64::max);
-        let entries = store.sorted(clock).into_iter().take(MAX_PRUNED_BLOCKS);
-        let passed = entries.take_while(|(score, _)| *score < mark);
-        for name in passed.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
-            store.remove_score(clock, &name);
-        }
+        store_under_name(store, target, record.last());
     }
     if let Some(token) = store.text(target.peer_token_key()) {
         *token = record.last().to_string();
     }
     record
+}
+
+/// Stores a token that is ahead of the mark, and removes names whose tokens the mark has passed.
+fn store_under_name(store: &mut Store<'_>, target: &Target, token: u64) {
+    let clock = target.clock_key();
+    store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
+    let Some(&mark) = store.scores(clock).and_then(|scores| scores.get(MARK)) else {
+        return;
+    };
+    let entries = store.sorted(clock).into_iter().take(MAX_PRUNED_BLOCKS);
+    let passed = entries.take_while(|(score, _)| *score < mark);
+    for name in passed.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
+        store.remove_score(clock, &name);
+    }
 }
 
 /// The record of the grant to `owner`, which must be the holder.
@@ -120,10 +136,20 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
 
 /// Adopts the token that a quorum has granted to `owner`, which must be the holder here.
 ///
-/// The mark follows the fastest clock of the quorum. An entry for each name would pile up on the slower servers.
-pub(crate) fn raise(store: &mut Store<'_>, target: &Target, owner: &Owner, token: u64) -> Result<(), StepError> {
-    token_after(store, target, MARK)?;
-    store.add_score(target.clock_key(), MARK.to_owned(), signed(token), i64::max);
+/// A token that follows a clock moves the mark, because an entry for each name would pile up on the slower servers.
+pub(crate) fn raise(
+    store: &mut Store<'_>,
+    target: &Target,
+    owner: &Owner,
+    token: u64,
+    granted_at: u64,
+) -> Result<(), StepError> {
+    let mark = token_after(store, target, MARK)?.max(store.now.server_time);
+    if token <= mark.max(granted_at) + MAX_MARK_STEP {
+        store.add_score(target.clock_key(), MARK.to_owned(), signed(token), i64::max);
+    } else {
+        store_under_name(store, target, token);
+    }
     if let Some(text) = stored_record(store, target, owner)
         && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)
         && first < token

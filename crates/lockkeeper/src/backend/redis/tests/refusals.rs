@@ -228,3 +228,13 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
         .granted(&asking(&target(Layout::Redisson, "b"), &super::owner()))
         .await;
 }
+
+#[test(wire)]
+async fn a_command_that_does_not_exist_is_named_and_nothing_is_written() {
+    let server = RedisServer::builder().config("rename-command", "PEXPIRE \"\"").start();
+    let stage = Stage::on(server, |config| config).await;
+    let (class, effect, text) = refusal(&stage, "a").await;
+    assert_eq!((class, effect), (Refusal::Unsupported, Effect::None), "{text}");
+    assert!(text.contains("'pexpire'"), "{text}");
+    assert_eq!(stage.server.keys().await, [""; 0]);
+}

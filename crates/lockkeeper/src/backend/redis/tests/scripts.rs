@@ -48,7 +48,7 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
 async fn an_uncontended_pair_runs_few_commands() {
     let stage = Stage::new().await;
     // A new name costs as much as a known one.
-    for (layout, counts) in [(Layout::Redisson, [12, 12]), (Layout::Plain, [14, 14])] {
+    for (layout, counts) in [(Layout::Redisson, [11, 11]), (Layout::Plain, [11, 11])] {
         let target = target(layout, &format!("{layout:?}"));
         for expected in counts {
             let acquire = Acquire {

@@ -91,23 +91,19 @@ async fn only_the_holder_writes_a_token_back() {
     for layout in BOTH {
         let (target, holder) = (target(layout, &format!("{layout:?}")), owner());
         let (first, _) = stage.granted(&asking(&target, &holder)).await;
-        let raise = |by, lead| stage.perform(Operation::new(&target, Action::RaiseToken(first + lead), by));
+        let raise = |by, lead| {
+            let (token, granted_at) = (first + lead, first);
+            stage.perform(Operation::new(&target, Action::RaiseToken { token, granted_at }, by))
+        };
         let (other, lead) = (owner(), 90_000_000);
         assert_eq!(raise(&other, 2 * lead).await.unwrap_err().cause, Cause::NotHeld);
         raise(&holder, lead).await.unwrap();
         assert_eq!(stage.inspect(&target).await.token.unwrap().get(), first + lead);
         stage.release(&target, &holder).await.unwrap();
         assert_eq!(stage.granted(&asking(&target, &other)).await.0, first + lead + 1);
+        let elsewhere = super::target(layout, &format!("other{layout:?}"));
+        assert!(stage.granted(&asking(&elsewhere, &other)).await.0 < first + lead);
     }
-}
-
-#[test(wire)]
-async fn a_name_and_its_hash_tag_have_their_own_grant_records() {
-    let stage = Stage::new().await;
-    let [bare, tagged] = ["x", "{x}"].map(|name| asking(&target(Layout::Plain, name), &owner()));
-    let tokens = stage.granted(&bare).await;
-    stage.granted(&tagged).await;
-    assert_eq!(stage.granted(&bare).await, tokens);
 }
 
 #[test(wire)]

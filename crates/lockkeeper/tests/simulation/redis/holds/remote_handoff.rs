@@ -280,3 +280,11 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms
     guard.unlock().await.unwrap();
     bed.nothing_left().await;
 }
+
+/// By Redisson's rule, `{baton}` has the queue of `baton`. A release of one was handed to a waiter of the other.
+#[test(paused)]
+async fn a_name_cannot_share_the_queue_of_another() {
+    let (bed, _guard) = held().await;
+    let refused = bed.client().mutex(&format!("{{{NAME}}}")).lock().await;
+    lockkeeper_testkit::assert_invalid(refused, "name: it would share");
+}

@@ -1,11 +1,14 @@
 //! Checks on a real server that the guide's permissions are sufficient, and that each is necessary.
 
+mod forbidding;
 mod patterns;
 mod trial;
 
 use self::patterns::{ANY_TAG, CLOCK_TAG, channels, clean_up_keys, keys, specs};
 use self::trial::{PREFIX, Trial, rules_without};
 use std::collections::BTreeSet;
+
+use lockkeeper_testkit::{Need, needs};
 
 use super::*;
 use crate::backend::recipes::samples;
@@ -30,12 +33,27 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
         let refused = trial.everything().await;
         assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
     }
-    // The two semaphores share a step that checks for expired permits, which only one of them has.
-    assert_eq!(
-        idle,
-        [("counting semaphore", "zremrangebyscore")],
-        "nothing was refused without these"
-    );
+    assert_eq!(idle, [], "nothing was refused without these");
+}
+
+/// Redis does not undo a script that fails halfway. A forbidden `PEXPIRE` once left a lock without expiry.
+#[test(stores)]
+async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
+    needs!(Need::StoppedClock);
+    // The probe runs one command.
+    let mut tried = BTreeSet::from(["probe"]);
+    for needs in &*OBJECT_NEEDS {
+        let trial = Trial::forbidding(needs).await;
+        trial.everything().await;
+        for spec in specs(&needs.object) {
+            for step in samples::steps(&trial.target(spec, "samples"), &samples::owner(spec)) {
+                trial.step(step).await;
+            }
+        }
+        tried.extend(trial.forbidding.unwrap().scripts.into_inner().unwrap());
+    }
+    let all = crate::backend::redis::loading::all();
+    assert_eq!(tried, all.iter().map(|script| script.name()).collect());
 }
 
 #[test(stores)]

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lockkeeper_testkit::ServerBuilder;
 use redis::Value;
 use redis::aio::MultiplexedConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::super::*;
+use super::forbidding::Forbidding;
 use super::patterns::{channels, keys, specs};
 use crate::backend::recipes::samples;
 use crate::backend::redis::permissions::{BASE, LISTING, ObjectCommands};
@@ -32,17 +34,31 @@ pub(super) struct Trial {
     needs: &'static ObjectCommands,
     /// Kept open, because a trial sends thousands of commands.
     admin: MultiplexedConnection,
+    /// Performs the steps instead of the engine.
+    pub(super) forbidding: Option<Forbidding>,
 }
 
 impl Trial {
     /// Starts a server whose user has exactly the object's permissions.
     pub(super) async fn of(needs: &'static ObjectCommands) -> Self {
-        let server = RedisServer::builder().user("u", &rules(needs)).start();
+        Self::on(RedisServer::builder(), needs).await
+    }
+
+    /// Starts a server on which each step runs with each of its commands forbidden in turn.
+    pub(super) async fn forbidding(needs: &'static ObjectCommands) -> Self {
+        let mut trial = Self::on(RedisServer::builder().own_clock(), needs).await;
+        trial.forbidding = Some(Forbidding::on(&trial.stage.server).await);
+        trial
+    }
+
+    async fn on(server: ServerBuilder, needs: &'static ObjectCommands) -> Self {
+        let server = server.user("u", &rules(needs)).start();
         let url = format!("redis://u:hunter2@{}", server.address());
         Self {
             admin: server.connection().await,
             stage: Stage::through(server, &url, |config| config).await,
             needs,
+            forbidding: None,
         }
     }
 
@@ -68,6 +84,10 @@ impl Trial {
 
     /// Performs a step and tolerates its failure.
     pub(super) async fn step(&self, step: Step) -> bool {
+        if let Some(forbidding) = &self.forbidding {
+            forbidding.step(&self.stage.server, &step).await;
+            return false;
+        }
         match self.stage.perform(step).await {
             Err(StepError {
                 cause: Cause::Refused(refusal, text),
@@ -247,6 +267,21 @@ impl Trial {
                     );
                 }
                 self.admin(&["DEL", target.key()]).await;
+                // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
+                self.acquire(&target, &first, 5_000, None).await;
+                for token in [7, 1 << 52] {
+                    let raise = Operation::new(&target, Action::RaiseToken { token, granted_at: 7 }, &first);
+                    self.step(Step::Operate(raise)).await;
+                }
+                self.release(&target, &first).await;
+                // A release that meets a poller.
+                self.acquire(&target, &first, 5_000, None).await;
+                let polling = Acquire {
+                    polls_for: 1_000,
+                    ..asking(&target, &second)
+                };
+                self.step(polling.into()).await;
+                self.release(&target, &first).await;
             }
             spec if [&JOB_LOCK, &PLAIN_JOB_LOCK].contains(&spec) => {
                 for until in [u64::MAX >> 12, 1] {

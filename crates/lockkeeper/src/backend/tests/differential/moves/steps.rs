@@ -198,7 +198,12 @@ impl Moves {
         let (target, owner) = self.target_and_owner();
         if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
             let token = [7, 4_000_000_000_000_000][self.random.usize(0..2)];
-            return Step::Operate(Operation::new(&target, Action::RaiseToken(token), &owner));
+            let granted_at = token.saturating_sub([0, 1_000_000, 1_000_001][self.random.usize(0..3)]);
+            return Step::Operate(Operation::new(
+                &target,
+                Action::RaiseToken { token, granted_at },
+                &owner,
+            ));
         }
         let specs: Vec<_> = all_specs()
             .filter(|spec| !samples::operations(spec).is_empty())

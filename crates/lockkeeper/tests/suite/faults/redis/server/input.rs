@@ -224,7 +224,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
 #[test]
 async fn names_like_helper_keys_are_refused() {
     let keeper = Keeper::embedded();
-    for name in ["lockkeeper_token:{a}", "lockkeeper_yield:{a}", CLOCK_KEY] {
+    for name in ["redisson_lock_token:{a}", "lockkeeper_queue:{a}", CLOCK_KEY] {
         assert_invalid(keeper.mutex(name).try_lock().await, "name: keys that start with");
     }
 }

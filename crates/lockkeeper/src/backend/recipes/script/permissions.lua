@@ -1,0 +1,25 @@
+-- Refuses the request unless the server allows each command of this script. permissions.rs explains why and how.
+do
+  local function try_each(try, key)
+    return ${TRIES}
+  end
+  local key = unpack(KEYS, 1, 1)
+  -- This fails before Redis 7, and for a command that does not exist.
+  local _, are_allowed = _G.pcall(try_each, redis.acl_check_cmd, key)
+  if are_allowed ~= true then
+    local refusal
+    try_each(function(command, ...)
+      local result = redis.pcall(command, ...)
+      local message, name = type(result) == 'table' and result.err or '', "'" .. string.lower(command) .. "'"
+      if string.find(message, "can't run this command") or string.find(message, 'no permissions to run') then
+        refusal = 'NOPERM this user has no permissions to run the ' .. name .. ' command'
+      elseif string.find(message, 'Unknown .*command') or string.find(message, 'not allowed from script') then
+        refusal = 'ERR unknown command ' .. name
+      end
+      return not refusal and not string.find(message, 'OOM command', 1, true)
+    end, key .. '\255')
+    if refusal then
+      return {err = refusal}
+    end
+  end
+end

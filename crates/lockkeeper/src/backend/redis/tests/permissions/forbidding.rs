@@ -1,0 +1,150 @@
+//! Runs a step once for each command of its script, with that command forbidden. Nothing half-written may stay.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use lockkeeper_testkit::RedisServer;
+use redis::aio::MultiplexedConnection;
+use redis::{Cmd, Value, cmd};
+
+use crate::backend::recipes::samples::{self, WINDOW};
+use crate::backend::recipes::script::ScriptCall;
+use crate::backend::redis::connection::batching::BatchKind;
+use crate::backend::redis::inspect::inspect_call;
+use crate::base::lock;
+use crate::engine::{Inspect, Step};
+
+/// Replaces the keys of database `ARGV[2]` by those of database `ARGV[1]`.
+const COPY: &str = "redis.call('SELECT', ARGV[2])
+for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('DEL', key) end
+redis.call('SELECT', ARGV[1])
+for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[2]) end
+redis.call('SELECT', 0)";
+
+/// Returns a line for each key, with its TTL and content. The mark is left out, because a token may go unused.
+const STATE: &str = "local lines = {}
+for _, key in ipairs(redis.call('KEYS', '*')) do
+  local kind, items = redis.call('TYPE', key).ok, {}
+  if kind == 'string' or kind == 'list' then
+    items = kind == 'list' and redis.call('LRANGE', key, 0, -1) or {redis.call('GET', key)}
+  else
+    local flat = kind == 'hash' and redis.call('HGETALL', key) or redis.call('ZRANGE', key, 0, -1, 'WITHSCORES')
+    for i = 1, #flat, 2 do
+      items[#items + 1] = flat[i] ~= '' and flat[i] .. '=' .. flat[i + 1] or nil
+    end
+    table.sort(items)
+  end
+  lines[#lines + 1] = #items > 0 and key .. ' ' .. redis.call('PTTL', key) .. ' ' .. table.concat(items, ' ') or nil
+end
+table.sort(lines)
+return lines";
+
+/// The scripts do without these. The keys may then differ, because no waiter is known to listen.
+const OPTIONAL: [&str; 2] = ["publish", "pubsub"];
+
+/// Stands in for the engine of a trial. The server's clock moves only between steps, so their results can be compared.
+pub(super) struct Forbidding {
+    connection: MultiplexedConnection,
+    hashes: [String; 2],
+    now: AtomicU64,
+    /// The names of the scripts that have run.
+    pub(super) scripts: Mutex<BTreeSet<&'static str>>,
+}
+
+impl Forbidding {
+    pub(super) async fn on(server: &RedisServer) -> Self {
+        let load = async |source| server.query(cmd("SCRIPT").arg(("LOAD", source))).await;
+        let now = WINDOW.use_by - WINDOW.limit;
+        server.stop_clock(now);
+        Self {
+            connection: server.connection().await,
+            hashes: [load(COPY).await, load(STATE).await],
+            now: now.into(),
+            scripts: Mutex::default(),
+        }
+    }
+
+    /// Checks each script that can perform the step, and leaves the step done.
+    pub(super) async fn step(&self, server: &RedisServer, step: &Step) {
+        let now = self.now.fetch_add(1_000, Ordering::Relaxed) + 1_000;
+        assert!(now < WINDOW.use_by, "too many steps");
+        server.stop_clock(now);
+        if let Some(kind) = BatchKind::of(step) {
+            self.check(kind.call(&[step], WINDOW), true).await;
+        }
+        let call = match step {
+            Step::Inspect(Inspect(name)) => inspect_call(name.clone()),
+            _ => samples::call_of(step).unwrap(),
+        };
+        self.check(call, false).await;
+    }
+
+    async fn check(&self, (script, call): ScriptCall, is_batch: bool) {
+        let copy = |from: u8, to: u8| cmd("EVALSHA").arg((&self.hashes[0], 0, from, to)).take();
+        let state = || cmd("EVALSHA").arg((&self.hashes[1], 0)).take();
+        let set_user = |rule: String| cmd("ACL").arg(("SETUSER", "default", rule)).take();
+        // Redis 6.2 cannot forbid a subcommand alone.
+        let whole = |command: &String| command.split('|').next().unwrap().to_owned();
+        let commands: BTreeSet<_> = script.commands().iter().map(whole).collect();
+
+        if lock(&self.scripts).insert(script.name()) {
+            self.send(vec![script.load_command(false)]).await;
+        }
+        let mut requests = vec![copy(0, 1), state()];
+        for command in &commands {
+            let [forbid, allow] = ['-', '+'].map(|sign| set_user(format!("{sign}{command}")));
+            requests.extend([forbid, call.clone(), allow, state(), copy(1, 0)]);
+        }
+        requests.extend([call, state()]);
+        requests.extend(is_batch.then(|| copy(1, 0)));
+        let replies = self.send(requests).await;
+        let (runs, rest) = replies[2..].split_at(5 * commands.len());
+        let (before, reply_if_allowed, done) = (lines(&replies[1]), &rest[0], lines(&rest[1]));
+
+        for (command, run) in commands.iter().zip(runs.chunks(5)) {
+            let (reply, after) = (&run[1], lines(&run[3]));
+            let case = format!("{} without {command} on {before:?}: {reply:?}", script.name());
+            if OPTIONAL.contains(&&**command) {
+                assert!(!matches!(reply, Value::ServerError(_)), "{case}");
+                assert!(
+                    lasting(&after).is_subset(&(&lasting(&before) | &lasting(&done))),
+                    "{case}"
+                );
+            } else if let Value::ServerError(error) = reply {
+                assert_eq!(after, before, "{case}");
+                assert!(error.details().unwrap().contains(&format!("'{command}'")), "{case}");
+            } else if reply == reply_if_allowed {
+                assert_eq!(after, done, "{case}");
+            } else {
+                assert!(is_batch, "only a batch may skip a step: {case}");
+                assert_eq!(after, before, "{case}");
+            }
+        }
+    }
+
+    /// Sends a pipeline. Errors are among its replies.
+    async fn send(&self, requests: Vec<Cmd>) -> Vec<Value> {
+        let (mut pipeline, count) = (redis::pipe(), requests.len());
+        requests
+            .into_iter()
+            .for_each(|request| _ = pipeline.add_command(request));
+        let mut connection = self.connection.clone();
+        connection.send_packed_commands(&pipeline, 0, count).await.unwrap()
+    }
+}
+
+fn lines(state: &Value) -> Vec<String> {
+    let lines = state.as_sequence().unwrap_or_else(|| panic!("{state:?}")).iter();
+    let text = |line: &Value| redis::from_redis_value_ref::<Vec<u8>>(line).unwrap();
+    lines.map(|line| text(line).escape_ascii().to_string()).collect()
+}
+
+/// The keys without expiry.
+fn lasting(state: &[String]) -> BTreeSet<&str> {
+    let parts = state.iter().filter_map(|line| line.split_once(' '));
+    parts
+        .filter(|(_, rest)| rest.starts_with("-1 "))
+        .map(|(key, _)| key)
+        .collect()
+}
