@@ -171,7 +171,8 @@ async fn a_frozen_server_grants_nothing_to_a_member_that_gave_up() {
         wait_until("the use-by time", PATIENCE, async || use_by.elapsed().is_ok()).await;
         stage.server.thaw();
     };
-    tokio::join!(stage.granted(&patient), give_up);
+    let (answer, ()) = tokio::join!(stage.perform_on(Lane::Foreground, patient, PATIENCE), give_up);
+    assert!(matches!(answer.unwrap().reply, Acquired::Granted { .. }));
     assert!(hasty.requests.is_open() && !stage.ask::<bool>(&["EXISTS", "hasty"]).await);
 }
 

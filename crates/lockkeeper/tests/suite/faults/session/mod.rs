@@ -31,3 +31,8 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
     wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
     waiter
 }
+
+async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
+    let is_reached = async || keeper.inspect(name).await.unwrap().waiting.len() == count;
+    wait_until("the number of waiters", PATIENCE, is_reached).await;
+}

@@ -5,7 +5,7 @@ use lockkeeper::{Keeper, LatchEnd};
 use lockkeeper_testkit::wait_until;
 use tokio::time::timeout;
 
-use super::{ETCD, PATIENCE, ZOOKEEPER};
+use super::{ETCD, PATIENCE, ZOOKEEPER, has_waiters};
 use crate::fixture::{LASTING, SessionStore, Site};
 
 /// Part of each request that writes a record for an operation.
@@ -62,6 +62,20 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
     for _ in 0..20 {
         assert_eq!(semaphore.total_permits().await, Ok(0));
     }
+}
+
+#[test(multi_thread, stores = SessionStore::ALL)]
+async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
+    let site = Site::on(store).await;
+    let keeper = site.keeper().await;
+    let latch = keeper.latch("l");
+    latch.try_set_count(1).await.unwrap();
+    tokio::select! {
+        biased;
+        end = latch.wait() => panic!("{end:?}"),
+        () = has_waiters(&keeper, "l", 1) => {}
+    }
+    has_waiters(&keeper, "l", 0).await;
 }
 
 /// Each process has more participants than fit into one transaction.

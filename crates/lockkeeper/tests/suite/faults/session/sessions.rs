@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
-use super::PATIENCE;
+use super::{PATIENCE, has_waiters};
 use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
 
 #[test(multi_thread, timed = SessionStore::ALL)]
@@ -31,13 +32,28 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a").wait(Duration::from_secs(14));
     let waiter = spawn(async move { mutex.lock().await });
-    let is_queued = async || holder.inspect("a").await.unwrap().waiting.len() == 1;
-    wait_until("the waiter", PATIENCE, is_queued).await;
+    has_waiters(&holder, "a", 1).await;
     // The waiter has then set its watch, and sends no further request by itself.
     sleep(Duration::from_millis(300)).await;
     site.relay.hold();
     let result = waiter.await.unwrap();
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+}
+
+/// The driver must report the broken watch, or the entry would stay for as long as the session.
+#[test(multi_thread, long = SessionStore::ALL.into_iter().filter(|store| matches!(store, SessionStore::Consensus(_))))]
+async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(store: SessionStore) {
+    let site = Site::on(store).await;
+    let (holder, keeper) = (site.keeper().await, site.relayed("session-timeout=4s").await);
+    let _held = holder.mutex("a").lock().await.unwrap();
+    let mutex = keeper.mutex("a");
+    let mut stalled = Box::pin(mutex.lock());
+    assert!(poll_immediate(&mut stalled).await.is_none());
+    has_waiters(&holder, "a", 1).await;
+    // The waiter has then set its watch, which the cut ends.
+    sleep(Duration::from_millis(300)).await;
+    site.relay.cut();
+    has_waiters(&holder, "a", 0).await;
 }
 
 /// The silence lasts, so it does not matter how late the wait ends.

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use lockkeeper::Layout::{Plain, Redisson};
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Polling, Unlocked};
 use lockkeeper_testkit::{Matcher, Rule, wait_until};
 use redis::cmd;
@@ -56,11 +57,15 @@ impl Fault {
 
 /// Covers a new call, a call that is already waiting, a try and a polling call. None reports contention or
 /// returns late, and the keeper recovers. From redisson/redisson#2790 and etcd-io/etcd#10111.
-#[test(multi_thread, timed = [Fault::Killed, Fault::Frozen], long = [Fault::BlackHole, Fault::Refusing, Fault::Paused])]
-async fn waits_end_on_time(fault: Fault) {
+#[test(
+    multi_thread,
+    timed = [(Redisson, Fault::Killed), (Redisson, Fault::Frozen)],
+    long = [(Redisson, Fault::BlackHole), (Redisson, Fault::Refusing), (Redisson, Fault::Paused), (Plain, Fault::Paused)]
+)]
+async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let budget = Duration::from_millis(900);
     let limit = Duration::from_millis(300);
-    let bed = Bed::new(Layout::Redisson);
+    let bed = Bed::new(layout);
     let keeper = bed.behind_proxy_within(limit).await;
     let holder = bed.direct().await;
     let held = bed.mutex(&holder, "held").lease(Lease::fixed(Duration::from_secs(60)));
@@ -134,7 +139,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 /// All connections are half-open. The keeper replaces them by itself.
 #[test(timed, multi_thread)]
 async fn a_black_hole_without_a_reset_is_found_out() {
-    let bed = Bed::new(Layout::Redisson);
+    let bed = Bed::new(Redisson);
     let limit = Duration::from_millis(250);
     let keeper = bed.behind_proxy_within(limit).await;
     let lease = Lease::renewed(Duration::from_secs(3));
@@ -170,7 +175,7 @@ async fn a_black_hole_without_a_reset_is_found_out() {
 #[test(timed, multi_thread)]
 async fn a_restart_is_no_storm_of_connections() {
     const KEEPERS: u64 = 20;
-    let bed = Bed::new(Layout::Redisson);
+    let bed = Bed::new(Redisson);
     let mut keepers = Vec::new();
     for _ in 0..KEEPERS {
         keepers.push(bed.behind_proxy().await);
@@ -226,12 +231,12 @@ async fn a_restart_is_no_storm_of_connections() {
 }
 
 /// No renewal succeeds, so the hold is lost at its deadline. The renewals that the server runs late do not revive it.
-#[test(multi_thread, timed = [Fault::Frozen], long = [Fault::Paused])]
-async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(fault: Fault) {
-    let bed = Bed::new(Layout::Redisson);
+#[test(multi_thread, timed = [(Redisson, Fault::Frozen)], long = [(Redisson, Fault::Paused), (Plain, Fault::Paused)])]
+async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout, fault): (Layout, Fault)) {
+    let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let guard = keeper
-        .mutex("paused")
+    let guard = bed
+        .mutex(&keeper, "paused")
         .lease(Lease::renewed(ms(1_000)))
         .lock()
         .await
@@ -242,7 +247,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(fault: F
     let reason = soon("the loss", guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
-    let waiting = locking(&other.mutex("paused"));
+    let waiting = locking(&bed.mutex(&other, "paused"));
     sleep(ms(200)).await;
     assert!(!waiting.is_finished());
     fault.end(&bed, rule).await;
@@ -257,12 +262,12 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(fault: F
 
 #[test(timed, multi_thread)]
 async fn an_outage_is_reported_with_the_address_and_the_name() {
-    let bed = Bed::new(Layout::Redisson);
+    let bed = Bed::new(Redisson);
     let (keeper, wait) = (bed.behind_proxy().await, ms(600));
     bed.server().freeze();
     let errors = <[Error; 10]>::from(tokio::join!(
         async { keeper.mutex("a").wait(wait).lock().await.unwrap_err() },
-        async { (keeper.mutex("b").layout(Layout::Plain).wait(wait).lock().await).unwrap_err() },
+        async { (keeper.mutex("b").layout(Plain).wait(wait).lock().await).unwrap_err() },
         async { keeper.fair_mutex("c").wait(wait).lock().await.unwrap_err() },
         async { keeper.multi_mutex(["d", "e"]).wait(wait).lock().await.unwrap_err() },
         async { keeper.rwlock("f").wait(wait).read().await.unwrap_err() },
@@ -281,7 +286,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
     assert!(errors[0].to_string().contains("\"a\""), "{}", errors[0]);
     // The driver has now seen a long silence, so even a wait without time for a reply reports the outage.
     let brief = ms(10);
-    let plain = keeper.mutex("l").layout(Layout::Plain);
+    let plain = keeper.mutex("l").layout(Plain);
     for error in [
         keeper.mutex("k").wait(brief).lock().await.unwrap_err(),
         plain.wait(brief).lock().await.unwrap_err(),

@@ -97,6 +97,10 @@ impl Condition {
         Self::CannotPersist,
     ];
 
+    fn all_with(layout: Layout) -> [(Layout, Self); 5] {
+        Self::ALL.map(|condition| (layout, condition))
+    }
+
     const fn refusal(self) -> Refusal {
         match self {
             Self::Replica => Refusal::ReadOnly,
@@ -152,19 +156,20 @@ impl Condition {
 }
 
 /// An acquire, an extension and a release are each repeated until the server accepts them.
-#[test(multi_thread, wire = Condition::ALL)]
-async fn a_passing_refusal_is_waited_for(condition: Condition) {
-    let bed = Bed::new(Layout::Redisson);
+#[test(multi_thread, wire = Condition::all_with(Layout::Redisson), stores = Condition::all_with(Layout::Plain))]
+async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition)) {
+    let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
-    let lock = async |name| keeper.mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
+    let mutex = |name| bed.mutex(&keeper, name);
+    let lock = async |name| mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
     let (held, unlocked) = (lock("held").await, lock("unlocked").await);
     let admin = condition.begin(&bed).await;
     bed.proxy().clear_log();
     if condition.refusal() == Refusal::Durability {
-        assert_eq!(refused(keeper.mutex("tried").try_lock()).await, Refusal::Durability);
+        assert_eq!(refused(mutex("tried").try_lock()).await, Refusal::Durability);
         assert_no_retry(&bed);
     }
-    let waiting = locking(&keeper.mutex("patient").wait(HOUR));
+    let waiting = locking(&mutex("patient").wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
     wait_until("two refusals of each", SOON, async || {
@@ -187,12 +192,12 @@ async fn a_passing_refusal_is_waited_for(condition: Condition) {
     }
 }
 
-#[test(multi_thread, timed = Condition::ALL)]
-async fn a_wait_that_ends_first_reports_the_refusal(condition: Condition) {
-    let (bed, budget) = (Bed::new(Layout::Redisson), ms(400));
+#[test(multi_thread, timed = Condition::all_with(Layout::Redisson), long = Condition::all_with(Layout::Plain))]
+async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout, Condition)) {
+    let (bed, budget) = (Bed::new(layout), ms(400));
     let keeper = bed.behind_proxy().await;
     let admin = condition.begin(&bed).await;
-    let error = ends_on_time(budget, keeper.mutex("short").wait(budget).lock()).await;
+    let error = ends_on_time(budget, bed.mutex(&keeper, "short").wait(budget).lock()).await;
     assert_eq!(refusal_of(&error), condition.refusal());
     let most = if condition.refusal() == Refusal::Durability {
         11
@@ -201,6 +206,7 @@ async fn a_wait_that_ends_first_reports_the_refusal(condition: Condition) {
     };
     assert!(traffic(bed.proxy(), "short").acquires <= most, "no storm");
     condition.end(admin).await;
+    bed.nothing_is_left_of("short").await;
 }
 
 /// LOADING, while the server slowly reads its data set.
