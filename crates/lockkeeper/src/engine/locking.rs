@@ -30,6 +30,8 @@ pub(crate) struct Acquire {
     pub(crate) yields: bool,
     /// For how many milliseconds a refused caller counts as polling for a mutex, which makes its releases yield.
     pub(crate) polls_for: u64,
+    /// Set if the caller's process has long been losing the race for an object that has no queue on the server.
+    pub(crate) starving: Option<Starving>,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
     pub(crate) requests: Arc<InFlightRequests>,
@@ -50,6 +52,7 @@ impl Acquire {
             waiting: None,
             yields: false,
             polls_for: 0,
+            starving: None,
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),
         }
@@ -77,6 +80,15 @@ pub(crate) struct Waiting {
     pub(crate) waited: u64,
     /// How long the server reserves a queue position, or a lock handed off, for a silent waiter, in milliseconds.
     pub(crate) grace: u64,
+}
+
+/// A process that asks for priority, because others keep acquiring the object before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Starving {
+    /// Random, and the same in all its attempts.
+    pub(crate) id: u32,
+    /// How long it has been refused, in milliseconds.
+    pub(crate) waited: u64,
 }
 
 /// An entry in the queue of a mutex: the terms of a remote hand-off to its owner.

@@ -35,7 +35,7 @@ pub use inspection::{Holder, Inspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
     Acquire, Acquired, Busy, Cooldown, ForceRelease, MAX_YIELD_US, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released,
-    Renew, Renewed, Waiting,
+    Renew, Renewed, Starving, Waiting,
 };
 pub use object::Layout;
 pub(crate) use object::{

@@ -1,7 +1,7 @@
 //! From a caller's [`Request`], through an [`Attempt`] on the server, to a [`Grant`].
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::retry::{FailureStreak, ask_until};
@@ -10,9 +10,10 @@ use super::{Core, Settings};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::{Lease, Terms, whole_milliseconds};
+use crate::base::lock;
 use crate::engine::{
     Acquire, Acquired, Busy, Cause, Cooldown, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice,
-    SessionProof, StepError, Target, Waiting,
+    SessionProof, Starving, StepError, Target, Waiting,
 };
 
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
@@ -98,6 +99,8 @@ pub(super) struct Attempt {
     pub(super) spec: HoldSpec,
     /// When the caller began to wait, if it asks for a queue entry.
     waits_since: Option<Moment>,
+    /// Renewed for each use, because an attempt with a queue entry is reused.
+    pub(super) starving: Mutex<Option<Starving>>,
     /// The time added to a fixed lease for local hand-offs.
     handoff_time: Duration,
     /// The stamp of the reply to the last request, or 0. Older remote grants are stale.
@@ -162,6 +165,7 @@ impl Attempt {
             step,
             spec,
             waits_since: None,
+            starving: Mutex::new(None),
             handoff_time,
             replied_at: AtomicU64::new(0),
         }
@@ -217,6 +221,7 @@ impl Attempt {
         let until = until.min(core.clock_now().plus(self.spec.terms.trusted().max(NO_REPLY_AFTER)));
         let step = || {
             let mut step = self.step.clone();
+            step.starving = *lock(&self.starving);
             if let (Some(waiting), Some(since)) = (&mut step.waiting, self.waits_since) {
                 waiting.waited = whole_milliseconds(core.clock_now().since(since));
             }

@@ -146,7 +146,7 @@ pub(super) async fn acquire_on_node(
     }
     step.block = 1;
     // The nodes would yield at different times, which leaves holds on bare majorities.
-    (step.yields, step.polls_for) = (false, 0);
+    step.polls_for = 0;
     step.requests = Arc::clone(&state.nodes[node].requests);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
     if matches!(answer.reply, Acquired::Busy(_)) {

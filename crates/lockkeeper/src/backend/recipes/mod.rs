@@ -28,6 +28,7 @@ pub(crate) mod semaphore;
 mod steps;
 pub(crate) mod store;
 pub(crate) mod stored;
+mod turns;
 
 // A build without Redis has no calls, so the table asks nothing more of an object.
 #[cfg(not(feature = "redis"))]

@@ -17,7 +17,7 @@ use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{Lane, MAX_YIELD_US, Notice, Seen, Subscription, Topic};
+use crate::engine::{Lane, MAX_YIELD_US, Notice, Seen, Starving, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
 use crate::service::waiting::confirmation;
@@ -26,6 +26,9 @@ use crate::service::{OnDrop, lock};
 /// The time allowed for one request of a polling waiter.
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
+/// A process starves if it is refused for this long although the object is released meanwhile.
+const STARVING_AFTER: Duration = Duration::from_secs(1);
+
 pub(super) fn start(queue: &Arc<WaitQueue>) {
     let dispatcher = Dispatcher {
         queue: Arc::clone(queue),
@@ -33,6 +36,7 @@ pub(super) fn start(queue: &Arc<WaitQueue>) {
         handoff_subscription: None,
         handoffs_seen: 0,
         position: None,
+        starving_id: None,
     };
     queue.core.executor.spawn(dispatcher.run());
 }
@@ -47,6 +51,8 @@ struct Dispatcher {
     handoffs_seen: u64,
     /// Set while a subscribed caller waits for a fair mutex.
     position: Option<PollPosition>,
+    /// Identifies this process in a priority on the server.
+    starving_id: Option<u32>,
 }
 
 impl Dispatcher {
@@ -131,8 +137,9 @@ impl Dispatcher {
     }
 
     async fn attempt(&mut self, waiter: &Arc<LocalWaiter>, block: u32) {
-        let (queue, core) = (&self.queue, &self.queue.core);
         let attempt = self.attempt_for(waiter, block);
+        *lock(&attempt.starving) = self.starving();
+        let (queue, core) = (&self.queue, &self.queue.core);
         // Read before sending, so that a signal which overtakes the reply is not missed.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
@@ -219,6 +226,20 @@ impl Dispatcher {
             attempt.step.yields = is_woken || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
         }
         Arc::new(attempt)
+    }
+
+    /// The request for priority, if this process starves. A wait for one long hold needs none.
+    fn starving(&mut self) -> Option<Starving> {
+        let waited = self
+            .queue
+            .core
+            .clock_now()
+            .since(lock(&self.queue.state).refused_since()?);
+        let has_seen_release = self.subscription.as_ref()?.channel().messages() > 0;
+        (has_seen_release && waited >= STARVING_AFTER).then(|| Starving {
+            id: *self.starving_id.get_or_insert_with(|| fastrand::u32(..)),
+            waited: whole_milliseconds(waited),
+        })
     }
 
     /// Whether the server has confirmed all subscriptions, and there is one.

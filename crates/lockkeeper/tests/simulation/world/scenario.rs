@@ -90,15 +90,6 @@ impl Object {
         Self::Barrier,
     ];
 
-    /// Whether the servers keep no queue, so that the nearest client can win every race after a release.
-    pub(crate) const fn starves_far_clients_on(self, store: Store) -> bool {
-        match store {
-            Store::Redis => !matches!(self, Self::Mutex | Self::FairMutex | Self::Latch | Self::Barrier),
-            Store::Quorum => true,
-            Store::Etcd | Store::ZooKeeper | Store::Postgres => false,
-        }
-    }
-
     pub(crate) const fn is_supported_on(self, store: Store) -> bool {
         match store {
             Store::Redis => true,
@@ -157,12 +148,10 @@ impl Scenario {
 
     pub(crate) fn random(store: Store, object: Object) -> Self {
         let max_latency = one_of([1, 1, 3, 8]);
-        // That expected failure has its own test, and would hide every other lack of progress.
-        let distances = if object.starves_far_clients_on(store) { 1 } else { 4 };
         let mut scenario = Self {
             clients: fastrand::usize(2..=4),
             callers_per_client: fastrand::usize(1..=3),
-            latencies: Vec::from_iter((0..distances).map(|_| ms(fastrand::u64(1..=max_latency)))),
+            latencies: Vec::from_iter((0..4).map(|_| ms(fastrand::u64(1..=max_latency)))),
             handoff_time: one_of([None, Some(ms(8))]),
             ..Self::new(store, object)
         };

@@ -4,13 +4,16 @@
 -- KEYS[2]  the leased permits, which exist only if the name belongs to a semaphore that leases them
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the number of permits granted to this owner id, or 0 once it is revoked
+-- KEYS[5]  the yield record
 --
 -- ARGV[1]  the number of permits
 -- ARGV[2]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[3]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[4]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time}        granted; so is a retry
 --          {1, server time, -1}    too few permits, or the owner id is revoked
+--          {1, server time, left, retry}  the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}        the use-by has passed or is too far ahead
 --          {3, server time, kind}  a key holds another kind of object
 --
@@ -30,8 +33,9 @@ local available, other = read_available('counting semaphore')
 if other then
   return {3, now, other}
 end
-if (available or 0) < wanted then
-  return {1, now, -1}
+local refusal = check_priority(KEYS[5], ARGV[4], (available or 0) < wanted and {1, now, -1})
+if refusal then
+  return refusal
 end
 call('DECRBY', KEYS[1], wanted)
 call('SET', KEYS[4], ARGV[1], 'PX', '${IDEMPOTENCY_TTL}')

@@ -7,19 +7,25 @@ use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::semaphore::{SemaphoreSteps, add};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::Store;
+use crate::backend::recipes::turns::priority::check_priority;
 use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError};
 
 impl Steps for CountingSemaphoreSteps {
     /// Acquires permits, all or none. A retry gets the same reply, and a revoked owner id gets nothing.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, key) = (&*step.target, step.target.result_key(&step.owner));
-        let busy = Acquired::Busy(Busy::until(None));
+        let busy = Busy::until(None);
         if let Some(granted) = store.number(&key) {
-            return Ok(if granted > 0 { Acquired::WITHOUT_TOKEN } else { busy });
+            return Ok(if granted > 0 {
+                Acquired::WITHOUT_TOKEN
+            } else {
+                Acquired::Busy(busy)
+            });
         }
         let wanted = i64::from(step.permits);
-        if read_counter(store, target)?.unwrap_or(0) < wanted {
-            return Ok(busy);
+        let refusal = (read_counter(store, target)?.unwrap_or(0) < wanted).then_some(busy);
+        if let Some(busy) = check_priority(store, step, refusal) {
+            return Ok(Acquired::Busy(busy));
         }
         add(store, target, -wanted);
         store.put_text(&key, &wanted.to_string(), IDEMPOTENCY_TTL);

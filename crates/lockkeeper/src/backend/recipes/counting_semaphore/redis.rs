@@ -5,6 +5,7 @@ use crate::backend::recipes::calls::{Calls, Window, counter_call};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::semaphore::{SEMAPHORE_LUA, SHARED_SCRIPTS, SemaphoreSteps};
+use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Operation, Release, StepError};
 
 scripts! { "counting_semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
@@ -18,8 +19,14 @@ impl Calls for CountingSemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let keys = [&*step.target.result_key(&step.owner)];
-        Ok(counter_call(&ACQUIRE, &step.target, &keys, &[&step.permits, &window]))
+        let keys = [&*step.target.result_key(&step.owner), step.target.yield_key()];
+        let terms = priority_terms(step);
+        Ok(counter_call(
+            &ACQUIRE,
+            &step.target,
+            &keys,
+            &[&step.permits, &window, &terms],
+        ))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

@@ -4,6 +4,7 @@
 -- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the channel that announces the start and the end of each term
+-- KEYS[5]  the yield record
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -11,16 +12,18 @@
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[6]  the candidate's description
+-- ARGV[7]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, PTTL}                 another owner leads
+--          {1, server time, left, retry}          the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
 -- Cost     8 commands when a term starts, 7 when another owner leads, each O(log(blocks)), and O(subscribers). All
 --          checks come before the first write, which a server that is out of memory refuses.
-local function check(owner)
+local function check_leader(owner)
   local kind = kind_of(KEYS[1])
   if kind ~= 'hash ${ELECTION_MODE}' then
     return kind ~= 'none' and {3, now, kind}
@@ -29,6 +32,10 @@ local function check(owner)
     return {1, now, call('PTTL', KEYS[1])}
   end
   return nil, true
+end
+
+local function check(owner)
+  return check_priority(KEYS[5], ARGV[7], check_leader(owner))
 end
 
 return grant(check, function(owner, record)

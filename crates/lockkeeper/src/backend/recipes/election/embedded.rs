@@ -4,6 +4,7 @@ use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::backend::recipes::stored::{ELECTION_MODE, grant_field};
+use crate::backend::recipes::turns::priority::check_priority;
 use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
 impl Steps for ElectionSteps {
@@ -11,8 +12,11 @@ impl Steps for ElectionSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let leader = held_by(store, target, owner)?;
-        if leader == HeldBy::Other {
-            return Ok(Acquired::Busy(Busy::until(store.ttl(target.key()))));
+        let refusal = (leader == HeldBy::Other).then(|| Busy::until(store.ttl(target.key())));
+        if leader != HeldBy::Caller
+            && let Some(busy) = check_priority(store, step, refusal)
+        {
+            return Ok(Acquired::Busy(busy));
         }
         let record = token::grant(store, step, leader == HeldBy::Caller)?;
         if leader == HeldBy::Nobody {

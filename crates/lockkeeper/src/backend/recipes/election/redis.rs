@@ -5,6 +5,7 @@ use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::library::library;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::ELECTION_MODE;
+use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "election" with [library!("shared.lua", ELECTION_MODE, TERM_ENDED, TERM_STARTED)];
@@ -20,7 +21,14 @@ impl Calls for ElectionSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let candidate = step.candidate.as_deref().unwrap_or_default();
-        Ok(grant_call(&ACQUIRE, step, window, &[step.target.channel()], &candidate))
+        let keys = [step.target.channel(), step.target.yield_key()];
+        Ok(grant_call(
+            &ACQUIRE,
+            step,
+            window,
+            &keys,
+            &(candidate, priority_terms(step)),
+        ))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

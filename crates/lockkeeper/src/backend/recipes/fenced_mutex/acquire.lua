@@ -4,15 +4,18 @@
 -- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
 -- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry
+-- KEYS[4]  the yield record
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
 -- ARGV[3]  the most tokens to reserve
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[6]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, PTTL}                 held by another owner
+--          {1, server time, left, retry}          the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
@@ -20,7 +23,7 @@
 -- Cost     8 to 12 commands when granted, 5 when busy (more if the lock has no expiry), each O(log(blocks)). All checks
 --          come before the first write.
 local function check(owner)
-  return check_mutex(owner)
+  return check_priority(KEYS[4], ARGV[6], check_mutex(owner))
 end
 
 return grant(check, function(owner, record, block)

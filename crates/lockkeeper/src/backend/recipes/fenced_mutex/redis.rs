@@ -4,6 +4,7 @@ use super::FencedMutexSteps;
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::mutex::{self, MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "fenced_mutex" with [MUTEX_LUA];
@@ -16,7 +17,13 @@ impl Calls for FencedMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        Ok(grant_call(&ACQUIRE, step, window, &[], &None::<&str>))
+        Ok(grant_call(
+            &ACQUIRE,
+            step,
+            window,
+            &[step.target.yield_key()],
+            &priority_terms(step),
+        ))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

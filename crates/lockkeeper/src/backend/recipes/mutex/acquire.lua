@@ -3,7 +3,7 @@
 -- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
 -- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
--- KEYS[4]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[4]  the yield record
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  TTL in milliseconds: the lease, or the period of a job lock if that is longer
@@ -12,10 +12,12 @@
 -- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[6]  1 if the caller is refused during a yield, else 0
 -- ARGV[7]  how long a refused caller counts as polling, in milliseconds
+-- ARGV[8]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
 --                                                 milliseconds
+--          {1, server time, left, retry}          the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
@@ -34,7 +36,7 @@ end
 
 -- The general case.
 local function check(owner)
-  return check_yield(KEYS[4], ARGV[6], ARGV[7], check_mutex(owner))
+  return check_priority(KEYS[4], ARGV[8], check_yield(KEYS[4], ARGV[6], ARGV[7], check_mutex(owner)))
 end
 
 return grant(check, function(owner, record)

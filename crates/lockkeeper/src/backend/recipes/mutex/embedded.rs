@@ -1,10 +1,12 @@
 //! The embedded steps of a mutex in both layouts, and of the fenced mutex.
 
 use super::key::{busy, end_hold, release_without_handoff, signal, start_cooldown, write_hold};
-use super::{MutexSteps, hand_off, yielding};
+use super::{MutexSteps, hand_off};
 use crate::backend::recipes::message::Message;
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, signed, token};
+use crate::backend::recipes::turns::priority::check_priority;
+use crate::backend::recipes::turns::yielding;
 use crate::engine::{
     Acquire, Acquired, Action, Busy, Cause, Layout, Operation, Outcome, Release, Released, StepError, Target,
 };
@@ -18,17 +20,21 @@ impl Steps for MutexSteps {
         let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
         let holder = held_by(store, target, step.owner.as_str())?;
         let refusal = match holder {
-            HeldBy::Other => Some(busy(store, target)?),
-            HeldBy::Nobody => yielding::refusal(store, step).map(|left| Busy::until(Some(left))),
+            HeldBy::Other => {
+                let refusal = busy(store, target)?;
+                // Only behind a holder, or a lone process would keep yielding to itself.
+                yielding::record_poll(store, step);
+                check_priority(store, step, Some(refusal))
+            }
+            HeldBy::Nobody => {
+                let refusal = yielding::refusal(store, step).map(|left| Busy::until(Some(left)));
+                check_priority(store, step, refusal)
+            }
             HeldBy::Caller => None,
         };
         if let Some(refusal) = refusal {
             if let Some(entry) = entry {
                 hand_off::enqueue(store, target, entry);
-            }
-            // Otherwise a lone process would keep yielding to itself.
-            if holder == HeldBy::Other {
-                yielding::record_poll(store, step);
             }
             return Ok(Acquired::Busy(refusal));
         }

@@ -2,16 +2,16 @@
 //!
 //! Each waiting process has one entry in a queue beside the lock. A release grants the lock to the first entry in the
 //! same step and notifies only that process. The entry of a disconnected process is dropped.
-//! Now and then the queue [yields](super::yielding) instead.
+//! Now and then the queue [yields](yielding) instead.
 
 use std::time::Duration;
 
 use super::key::write_hold;
-use super::yielding::{self, QUEUE_TTL};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::{Message, OUTSIDE_TURN, remote_grant};
 use crate::backend::recipes::store::token::{self, FreeBlock};
 use crate::backend::recipes::store::{Store, signed};
+use crate::backend::recipes::turns::yielding::{self, QUEUE_TTL};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
 

@@ -5,12 +5,10 @@ mod hand_off;
 mod key;
 #[cfg(feature = "redis")]
 mod redis;
-mod yielding;
 
 pub(crate) use self::hand_off::{grant_remotely, queued};
 pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, release_without_handoff, signal, write_hold};
 #[cfg(feature = "redis")]
 pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call, raise_call};
-pub(crate) use self::yielding::{YIELD_LUA, yield_terms};
 
 pub(super) struct MutexSteps;

@@ -1,13 +1,15 @@
 //! The script calls of the mutex in Redisson's layout.
 
 use super::hand_off::HANDOFF_LUA;
-use super::{MUTEX_LUA, MutexSteps, YIELD_LUA, yield_terms};
+use super::{MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::cooldown_marker;
+use crate::backend::recipes::turns::priority::priority_terms;
+use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target};
 
-scripts! { "mutex" with [MUTEX_LUA, YIELD_LUA, HANDOFF_LUA];
+scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
     ACQUIRE = "acquire";
     WAIT = "wait";
     RELEASE = "release";
@@ -27,7 +29,13 @@ impl Calls for MutexSteps {
         let (queue_key, yield_key) = (step.target.queue_key(), step.target.yield_key());
         Ok(match step.queue_entry() {
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
-            None => grant_call(&ACQUIRE, step, window, &[yield_key], &yield_terms(step)),
+            None => grant_call(
+                &ACQUIRE,
+                step,
+                window,
+                &[yield_key],
+                &(yield_terms(step), priority_terms(step)),
+            ),
         })
     }
 

@@ -6,7 +6,7 @@
 -- KEYS[3]  the queue; also the prefix of the process channels
 -- KEYS[4]  the clock key: a sorted set of the last tokens
 -- KEYS[5]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
--- KEYS[6]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[6]  the yield record
 -- KEYS[7]  the fair queue: a list of owner ids, head first
 --
 -- ARGV[1]  owner id

@@ -5,7 +5,7 @@
 -- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the queue: a sorted set of entries, scored by arrival in microseconds of server time
--- KEYS[5]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[5]  the yield record
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -23,7 +23,7 @@
 --
 -- Cost     9 to 13 commands when granted, 7 when busy (more if the lock has no expiry), each O(log(waiters)).
 local function check(owner)
-  local refusal, is_holder = check_yield(KEYS[5], '1', '0', check_mutex(owner))
+  local refusal, is_holder = check_priority(KEYS[5], '0', check_yield(KEYS[5], '1', '0', check_mutex(owner)))
   if refusal and refusal[1] == 1 then
     -- LT: an entry made before the server's clock stepped back counts from now.
     local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[6])

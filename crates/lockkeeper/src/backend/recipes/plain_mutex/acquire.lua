@@ -4,7 +4,7 @@
 -- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the kind record: which kind of semaphore or latch the counter belongs to
--- KEYS[5]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[5]  the yield record
 -- KEYS[6]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
@@ -14,10 +14,12 @@
 -- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[6]  1 if the caller is refused during a yield, else 0
 -- ARGV[7]  how long a refused caller counts as polling, in milliseconds
+-- ARGV[8]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
 --                                                 milliseconds
+--          {1, server time, left, retry}          the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
@@ -47,7 +49,7 @@ local function check_plain(owner)
 end
 
 local function check(owner)
-  return check_yield(KEYS[5], ARGV[6], ARGV[7], check_plain(owner))
+  return check_priority(KEYS[5], ARGV[8], check_yield(KEYS[5], ARGV[6], ARGV[7], check_plain(owner)))
 end
 
 return grant(check, function(owner, record)

@@ -2,12 +2,14 @@
 
 use super::PlainMutexSteps;
 use crate::backend::recipes::calls::{Calls, Window, grant_call};
-use crate::backend::recipes::mutex::{YIELD_LUA, cooldown_call, raise_call, yield_terms};
+use crate::backend::recipes::mutex::{cooldown_call, raise_call};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::turns::priority::priority_terms;
+use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
-scripts! { "plain_mutex" with [NUMBER_LUA, YIELD_LUA];
+scripts! { "plain_mutex" with [NUMBER_LUA];
     ACQUIRE = "acquire";
     RENEW = "renew";
     RELEASE = "release";
@@ -26,7 +28,13 @@ impl Calls for PlainMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
         let keys = [&*kind_record, step.target.yield_key(), step.target.token_key()];
-        Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_terms(step)))
+        Ok(grant_call(
+            &ACQUIRE,
+            step,
+            window,
+            &keys,
+            &(yield_terms(step), priority_terms(step)),
+        ))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {

@@ -2,7 +2,7 @@
 --
 -- KEYS[1]  the lock: a string, the owner id
 -- KEYS[2]  the signal channel
--- KEYS[3]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[3]  the yield record
 -- KEYS[4]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id

@@ -9,6 +9,7 @@
 -- KEYS[5]  the write intents: a sorted set of waiting writers, scored by expiry
 -- KEYS[6]  the reader priority: while this key exists, readers that have waited long come first
 -- KEYS[7]  the grant record: "first size since"
+-- KEYS[8]  the yield record
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -16,6 +17,7 @@
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[6]  1 if a refused caller will wait, else 0
+-- ARGV[7]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held, or reserved for readers, for `left` milliseconds
@@ -34,27 +36,26 @@ local function check(owner)
   if mode == 'write' and call('HEXISTS', KEYS[1], owner) == 1 then
     return nil, true
   end
-  local left
+  local refusal
   if mode == 'write' or mode and longest_read_ttl(KEYS[1], KEYS[4], nil, true) ~= 0 then
-    left = call('PTTL', KEYS[1])
+    refusal = {1, now, call('PTTL', KEYS[1])}
     if mode == 'read' then
       limit_priority(KEYS[6])
     end
   else
-    left = limit_priority(KEYS[6])
-    if left == 0 then
-      return nil
-    end
+    local left = limit_priority(KEYS[6])
+    refusal = left ~= 0 and {1, now, left}
   end
-  if ARGV[6] + 0 == 0 then
-    return {1, now, left}
+  refusal = check_priority(KEYS[8], ARGV[7], refusal)
+  if not refusal or ARGV[6] + 0 == 0 then
+    return refusal
   end
   -- No intent is recorded if the key has another type or the server is out of memory.
   if type(pcall('ZADD', KEYS[5], integer(now_ms + ${WRITE_INTENT_TTL}), owner)) == 'number' then
     call('ZREMRANGEBYSCORE', KEYS[5], '-inf', integer(now_ms))
     call('PEXPIRE', KEYS[5], '${WRITE_INTENT_TTL}')
   end
-  return {1, now, left, ${WRITER_POLL_INTERVAL}}
+  return {1, now, refusal[3], ${WRITER_POLL_INTERVAL}}
 end
 
 return grant(check, function(owner, record)

@@ -5,6 +5,7 @@ use super::hash::{RwLockHash, read_lock};
 use super::{RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
 use crate::backend::recipes::store::{Store, Value, token};
+use crate::backend::recipes::turns::priority::check_priority;
 use crate::base::owner::Owner;
 use crate::engine::{
     Acquire, Acquired, Busy, Cause, READER, Release, Released, Renew, Renewed, StepError, Target, WRITER,
@@ -119,7 +120,7 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
         let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
         read.map(|lock| lock.time_left).or(priority.map(Some))
     };
-    if let Some(mut busy) = busy_for.map(Busy::until) {
+    if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
         if step.waiting.is_some() {
             fairness::record_intent(store, target, &step.owner);
             busy.retry_after = Some(WRITER_POLL_INTERVAL);

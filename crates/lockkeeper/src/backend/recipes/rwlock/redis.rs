@@ -4,6 +4,7 @@ use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::signed;
+use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, ObjectSpec, READER, Release, Renew, StepError, Target};
 
 scripts! { "rwlock" with [RWLOCK_LUA];
@@ -42,8 +43,15 @@ impl Calls for RwLockSteps {
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
             (false, None) => {
-                let keys = [&*target.hold_key_prefix(), &intents, &priority, record];
-                grant_call(&ACQUIRE_WRITE, step, window, &keys, &step.waiting.is_some())
+                let keys = [
+                    &*target.hold_key_prefix(),
+                    &intents,
+                    &priority,
+                    record,
+                    target.yield_key(),
+                ];
+                let terms = (step.waiting.is_some(), priority_terms(step));
+                grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }
             (false, Some(from)) => {
                 let keys = [&*target.hold_key_prefix(), &target.hold_key(from), record];

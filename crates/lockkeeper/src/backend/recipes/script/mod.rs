@@ -1,7 +1,8 @@
 //! Assembles the Lua scripts, and builds the `EVALSHA` commands that call them.
 //!
-//! A script is one file with a header and a body. It may use the functions of the Lua files in this folder and of the
-//! libraries that its object names. `${NAME}` stands for the Rust constant of that name, which both engines share.
+//! A script is one file with a header and a body. It may use the functions of the Lua files in this folder and in
+//! `turns`, and of the libraries that its object names. `${NAME}` stands for the Rust constant of that name, which both
+//! engines share.
 //!
 //! A script that builds key names starts with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line, and
 //! for Redis it is a comment.
@@ -22,6 +23,9 @@ use redis::{Arg, Cmd, ToRedisArgs};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::token::{MAX_MARK_STEP, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
+use crate::backend::recipes::turns::priority::PRIORITY_LUA;
+use crate::backend::recipes::turns::record::RECORD_LUA;
+use crate::backend::recipes::turns::yielding::YIELD_LUA;
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
 
@@ -48,6 +52,9 @@ const COMMON: &[LuaLibrary] = &[
     ),
     library!("renewal.lua"),
     library!("uncontended.lua"),
+    RECORD_LUA,
+    YIELD_LUA,
+    PRIORITY_LUA,
 ];
 
 const UNCONTENDED: &str = "\n-- The uncontended case.\n";

@@ -4,15 +4,18 @@
 -- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the signal channel
+-- KEYS[5]  the yield record
 --
 -- ARGV[1]  the permit ids, 32 hex digits each
 -- ARGV[2]  lease in milliseconds
 -- ARGV[3]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[4]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[5]  the declared total, which is set even if too few permits are available; -1 keeps the stored one
+-- ARGV[6]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
 --
 -- Reply    {0, server time}        granted; so is a retry
 --          {1, server time, left}  too few permits; the next expires in `left` milliseconds, or never (-1)
+--          {1, server time, left, retry}  the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}        the use-by has passed or is too far ahead
 --          {3, server time, kind}  a key holds another kind of object
 --
@@ -47,11 +50,16 @@ for _, id in ipairs(ids) do
     missing = missing + 1
   end
 end
-if missing > 0 and available < missing then
-  local first = call('ZRANGEBYSCORE', KEYS[2], '(' .. integer(now_ms), '(${NEVER}', 'WITHSCORES', 'LIMIT', 0, 1)
-  return {1, now, first[2] and first[2] - now_ms or -1}
-end
 if missing > 0 then
+  local refusal
+  if available < missing then
+    local first = call('ZRANGEBYSCORE', KEYS[2], '(' .. integer(now_ms), '(${NEVER}', 'WITHSCORES', 'LIMIT', 0, 1)
+    refusal = {1, now, first[2] and first[2] - now_ms or -1}
+  end
+  refusal = check_priority(KEYS[5], ARGV[6], refusal)
+  if refusal then
+    return refusal
+  end
   call('DECRBY', KEYS[1], missing)
 end
 for _, id in ipairs(ids) do

@@ -8,6 +8,7 @@ use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::NEVER;
+use crate::backend::recipes::turns::priority::check_priority;
 use crate::engine::{Acquire, Acquired, Busy, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
 
 impl Steps for SemaphoreSteps {
@@ -23,9 +24,14 @@ impl Steps for SemaphoreSteps {
         };
         let held = leased(store, target);
         let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
-        if missing > 0 && available < missing {
+        let refusal = (available < missing).then(|| {
             let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
-            return Ok(Acquired::Busy(Busy::until(next.map(|at| store.now.until(at)))));
+            Busy::until(next.map(|at| store.now.until(at)))
+        });
+        if missing > 0
+            && let Some(busy) = check_priority(store, step, refusal)
+        {
+            return Ok(Acquired::Busy(busy));
         }
         add(store, target, -missing);
         for id in step.owner.permits() {

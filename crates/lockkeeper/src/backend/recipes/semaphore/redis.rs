@@ -7,6 +7,7 @@ use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall, scripts};
 use crate::backend::recipes::stored::NEVER;
+use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, StepError};
 
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
@@ -33,8 +34,13 @@ impl Calls for SemaphoreSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let (target, total) = (&*step.target, step.total_permits.map_or(-1, i64::from));
-        let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total];
-        Ok(counter_call(&ACQUIRE, target, &[target.channel()], arguments))
+        let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total, &priority_terms(step)];
+        Ok(counter_call(
+            &ACQUIRE,
+            target,
+            &[target.channel(), target.yield_key()],
+            arguments,
+        ))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {

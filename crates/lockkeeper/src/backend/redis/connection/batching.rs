@@ -50,7 +50,9 @@ impl BatchKind {
     /// The kind of batch that suits a step. There is none if the client already knows of contention.
     pub(crate) fn of(step: &Step) -> Option<Self> {
         let (spec, lease) = match step {
-            Step::Acquire(step) if step.block <= 1 && step.waiting.is_none() && step.polls_for == 0 => {
+            Step::Acquire(step)
+                if step.block <= 1 && step.waiting.is_none() && step.polls_for == 0 && step.starving.is_none() =>
+            {
                 (step.target.spec, Some(step.lease))
             }
             Step::Release(step) if step.is_uncontended() => (step.target.spec, None),

@@ -142,6 +142,11 @@ const PLANTED: &[(&str, Alteration)] = &[
             acquire.yields = false;
         }
     }),
+    ("a starving process that claims no priority", |step| {
+        if let Step::Acquire(acquire) = step {
+            acquire.starving = None;
+        }
+    }),
     ("not enqueued", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.waiting = None;

@@ -6,6 +6,7 @@ mod failovers;
 mod late_grants;
 mod local_handoff;
 mod ownership;
+mod priority;
 mod remote_handoff;
 mod renewal;
 mod renewal_batches;

@@ -10,7 +10,7 @@ use crate::backend::recipes::samples;
 use crate::base::kind::ObjectKind;
 use crate::engine::{
     Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cooldown, InFlightRequests, Inspect, LATCH, MUTEX,
-    Operation, PLAIN_MUTEX, READER, Release, Renew, SEMAPHORE, Target, Waiting, all_specs, job_lock_in,
+    Operation, PLAIN_MUTEX, READER, Release, Renew, SEMAPHORE, Starving, Target, Waiting, all_specs, job_lock_in,
 };
 
 impl Moves {
@@ -69,6 +69,7 @@ impl Moves {
             }),
             yields: self.random.bool(),
             polls_for: [0, 0, 0, 3_000][self.random.usize(0..4)],
+            starving: self.starving(),
             candidate: self
                 .random
                 .bool()
@@ -76,6 +77,13 @@ impl Moves {
             ..Acquire::new(&target, &owner, self.lease())
         };
         self.waits(acquire)
+    }
+
+    fn starving(&mut self) -> Option<Starving> {
+        (self.random.u32(0..4) == 0).then(|| Starving {
+            id: self.random.u32(0..2),
+            waited: self.random.u64(1..4) * 1_000,
+        })
     }
 
     /// The contended mutex on which the next steps work.
@@ -114,6 +122,7 @@ impl Moves {
             }),
             yields: self.random.u32(0..4) > 0,
             polls_for: [0, 3_000, 100_000][self.random.usize(0..3)],
+            starving: self.starving(),
             ..Acquire::new(&target, &owner, 30_000)
         };
         self.waits(acquire)

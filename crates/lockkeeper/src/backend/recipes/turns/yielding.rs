@@ -7,8 +7,9 @@
 //!
 //! A client is known to wait if it has a queue entry, or if it has just polled and said so.
 
+use super::record::{MAX_POLLS_FOR, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::store::{Store, Value};
+use crate::backend::recipes::store::Store;
 use crate::engine::{Acquire, MAX_YIELD_US, Target};
 
 /// The shortest yield. A client on the same network can react to a message within this time.
@@ -17,20 +18,10 @@ const MIN_YIELD_US: u64 = 5_000;
 /// The time between two yields is this many times as long as the second of them.
 const YIELD_RATIO: u64 = 8;
 
-/// The longest time for which one poll counts as waiting, in milliseconds.
-const MAX_POLLS_FOR: u64 = 60_000;
-
 /// TTL of the queue and of its yield record in milliseconds. It is longer than the time between two polls of a waiter.
-pub(super) const QUEUE_TTL: u64 = 10 * 60 * 1000;
+pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
-pub(crate) const YIELD_LUA: LuaLibrary = library!(
-    "yielding.lua",
-    MIN_YIELD_US,
-    MAX_YIELD_US,
-    YIELD_RATIO,
-    MAX_POLLS_FOR,
-    QUEUE_TTL
-);
+pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, YIELD_RATIO, QUEUE_TTL);
 
 /// Whether an acquire is refused during a yield, and for how many milliseconds its caller then counts as polling.
 pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
@@ -43,47 +34,39 @@ pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
     }
 }
 
-/// Reads the yield record: when the last yield ends, and until when a poller waits, in microseconds of server time.
-///
-/// Both are 0 if there is no record, or if it was written before the server's clock stepped back.
-fn read(store: &mut Store<'_>, target: &Target) -> (u64, u64) {
-    let now = store.now.server_time;
-    let times = store.text(target.yield_key()).and_then(|text| text.split_once(' '));
-    times
-        .and_then(|(ends, polled)| ends.parse().ok().zip(polled.parse().ok()))
-        .filter(|&(ends, polled)| ends <= now + MAX_YIELD_US && polled <= now + MAX_POLLS_FOR * 1_000)
-        .unwrap_or_default()
-}
-
 /// The milliseconds left of the current yield, if there is one.
-pub(super) fn time_left(store: &mut Store<'_>, target: &Target) -> Option<u64> {
-    let left = read(store, target).0.saturating_sub(store.now.server_time);
+pub(crate) fn time_left(store: &mut Store<'_>, target: &Target) -> Option<u64> {
+    let left = YieldRecord::read(store, target)
+        .ends
+        .saturating_sub(store.now.server_time);
     (left > 0).then(|| left.div_ceil(1_000))
 }
 
 /// The milliseconds for which a yield keeps this caller from the free lock.
-pub(super) fn refusal(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
+pub(crate) fn refusal(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
     time_left(store, &step.target).filter(|_| yield_terms(step).0)
 }
 
 /// Records that a refused caller polls, if it does.
-pub(super) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
+pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
     if let (_, ttl @ 1..) = yield_terms(step) {
-        let (ends, polled) = read(store, &step.target);
-        let polled = polled.max(store.now.server_time + ttl * 1_000);
-        store.update(step.target.yield_key(), Value::Text(format!("{ends} {polled}")));
-        store.extend(step.target.yield_key(), ttl);
+        let mut record = YieldRecord::read(store, &step.target);
+        record.polled = record.polled.max(store.now.server_time + ttl * 1_000);
+        record.extend(store, &step.target, ttl);
     }
 }
 
 /// Starts a yield at a release if one is due, and returns its length in milliseconds.
 ///
 /// `head_since` is the arrival time of the head of the queue, if there is one.
-pub(super) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
-    let (now, (ends, polled)) = (store.now.server_time, read(store, target));
+pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
+    let (now, mut record) = (store.now.server_time, YieldRecord::read(store, target));
+    let YieldRecord { ends, polled, .. } = record;
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
-        store.remove(target.yield_key());
+        if record.priority.is_none() {
+            store.remove(target.yield_key());
+        }
         return None;
     }
     // The first release only starts the count.
@@ -94,6 +77,7 @@ pub(super) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
             return None;
         }
     }
-    store.put_text(target.yield_key(), &format!("{} {polled}", now + length), ttl);
+    record.ends = now + length;
+    record.write(store, target, ttl);
     (length > 0).then(|| length.div_ceil(1_000))
 }

@@ -1,0 +1,51 @@
+-- The priority of a starving process, which priority.rs explains. `key` is the yield record.
+
+-- Records or renews the priority of a process, and returns whether it has it.
+local function claim_priority(key, id, waited)
+  local record, since = read_yield(key), math.max(now - waited * 1000, 0)
+  local other = record.priority
+  if other and (other.turn_ends > 0 or other.id ~= id and since >= other.since) then
+    return false
+  end
+  record.priority = {id = id, since = since, expires = now + ${PRIORITY_TTL} * 1000, turn_ends = 0}
+  return extend_yield(key, record, ${PRIORITY_TTL})
+end
+
+-- Returns the milliseconds for which the free object is kept for another process. Ends the priority of `id`.
+local function turn_left(key, id)
+  local record = read_yield(key)
+  local priority = record.priority
+  if not priority then
+    return nil
+  end
+  if priority.id == id then
+    record.priority = nil
+    extend_yield(key, record, 1)
+    return nil
+  end
+  if priority.turn_ends == 0 then
+    priority.expires, priority.turn_ends = now + ${PRIORITY_TTL} * 1000, now + ${TURN_US}
+    -- A turn that is not recorded would never end.
+    if not extend_yield(key, record, ${PRIORITY_TTL}) then
+      return nil
+    end
+  end
+  return priority.turn_ends > now and math.ceil((priority.turn_ends - now) / 1000)
+end
+
+-- Takes and returns the results of `check` in `grant`. `terms` is empty if the caller ignores priorities, "id waited"
+-- if it starves, and otherwise 0.
+local function check_priority(key, terms, refusal, is_holder)
+  if terms == '' or is_holder then
+    return refusal, is_holder
+  end
+  local id, waited = string.match(terms, '^(%d+) (%d+)$')
+  if not refusal then
+    local left = turn_left(key, tonumber(id))
+    return left and {1, now, left}
+  end
+  if id and refusal[1] == 1 and claim_priority(key, id + 0, waited + 0) then
+    refusal[4] = ${PRIORITY_POLL_INTERVAL}
+  end
+  return refusal
+end

@@ -1,0 +1,91 @@
+//! The yield record, which says for whom a free object is kept. Yields and priorities share it.
+
+use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::store::Store;
+use crate::engine::{MAX_YIELD_US, Target};
+
+/// The longest time for which one poll counts as waiting, in milliseconds.
+pub(super) const MAX_POLLS_FOR: u64 = 60_000;
+
+/// The length of a turn in microseconds. It covers a round trip to another continent.
+pub(super) const TURN_US: u64 = 250_000;
+
+/// How long a priority lasts after the last request of its process, or after the start of its turn, in milliseconds.
+pub(super) const PRIORITY_TTL: u64 = 2_000;
+
+pub(crate) const RECORD_LUA: LuaLibrary = library!("record.lua", MAX_YIELD_US, MAX_POLLS_FOR, TURN_US, PRIORITY_TTL);
+
+/// The yield record. All times are microseconds of server time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct YieldRecord {
+    /// When the last yield ends.
+    pub(super) ends: u64,
+    /// Until when a poller waits.
+    pub(super) polled: u64,
+    pub(super) priority: Option<Priority>,
+}
+
+impl YieldRecord {
+    /// The record is empty if there is none, or if it was written before the server's clock stepped back.
+    pub(super) fn read(store: &mut Store<'_>, target: &Target) -> Self {
+        let now = store.now.server_time;
+        let text = store.text(target.yield_key()).map_or("", |text| text);
+        let numbers: Vec<u64> = text.split(' ').map_while(|word| word.parse().ok()).collect();
+        let [ends, polled, ref rest @ ..] = numbers[..] else {
+            return Self::default();
+        };
+        if ends > now + MAX_YIELD_US || polled > now + MAX_POLLS_FOR * 1_000 {
+            return Self::default();
+        }
+        let priority = <[u64; 4]>::try_from(rest)
+            .ok()
+            .map(|[id, since, expires, turn_ends]| Priority {
+                id,
+                since,
+                expires,
+                turn_ends,
+            });
+        let priority = priority.filter(|priority| priority.is_current(now));
+        Self { ends, polled, priority }
+    }
+
+    /// Writes the record for `ttl` milliseconds, or for as long as its priority lasts.
+    pub(super) fn write(&self, store: &mut Store<'_>, target: &Target, mut ttl: u64) {
+        let mut text = format!("{} {}", self.ends, self.polled);
+        if let Some(Priority {
+            id,
+            since,
+            expires,
+            turn_ends,
+        }) = self.priority
+        {
+            text = format!("{text} {id} {since} {expires} {turn_ends}");
+            ttl = ttl.max((expires - store.now.server_time).div_ceil(1_000));
+        }
+        store.put_text(target.yield_key(), &text, ttl);
+    }
+
+    /// Like [`write`](Self::write), but keeps a longer TTL.
+    pub(super) fn extend(&self, store: &mut Store<'_>, target: &Target, ttl: u64) {
+        let ttl = store.ttl(target.yield_key()).unwrap_or(0).max(ttl);
+        self.write(store, target, ttl);
+    }
+}
+
+/// The priority of one process. All times are microseconds of server time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Priority {
+    pub(super) id: u64,
+    /// When the process was first refused.
+    pub(super) since: u64,
+    pub(super) expires: u64,
+    /// 0 until the turn has started.
+    pub(super) turn_ends: u64,
+}
+
+impl Priority {
+    /// Whether it has neither expired, nor was written before the server's clock stepped back.
+    const fn is_current(&self, now: u64) -> bool {
+        now < self.expires && self.expires <= now + PRIORITY_TTL * 1_000 && self.turn_ends <= now + TURN_US
+    }
+}

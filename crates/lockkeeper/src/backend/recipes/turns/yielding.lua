@@ -1,0 +1,47 @@
+-- The yield to outside waiters in both layouts, which yielding.rs explains. `key` is the yield record.
+
+-- Returns the milliseconds left of the current yield, if there is one.
+local function yield_left(key)
+  local ends = read_yield(key).ends
+  return ends > now and math.ceil((ends - now) / 1000)
+end
+
+-- Takes and returns the results of `check` in `grant`. Refuses a free lock during a yield if the caller `yields`, and
+-- records that a caller who met a holder polls for `ttl` milliseconds.
+local function check_yield(key, yields, ttl, refusal, is_holder)
+  if not refusal and not is_holder and yields == '1' then
+    local left = yield_left(key)
+    return left and {1, now, left}
+  end
+  if refusal and refusal[1] == 1 and ttl ~= '0' then
+    local record = read_yield(key)
+    record.polled = math.max(record.polled, now + ttl * 1000)
+    extend_yield(key, record, ttl + 0)
+  end
+  return refusal, is_holder
+end
+
+-- Starts a yield at a release if one is due, and returns its length in milliseconds. `head_since` is the arrival time
+-- of the head of the queue, if there is one.
+local function start_yield(key, head_since)
+  local record = read_yield(key)
+  local ttl = head_since and ${QUEUE_TTL} or math.ceil((record.polled - now) / 1000)
+  if ttl < 1 then
+    if not record.priority then
+      -- The users of both layouts may delete a key in this way.
+      pcall('PEXPIRE', key, '0')
+    end
+    return nil
+  end
+  -- The first release only starts the count.
+  local length = 0
+  if record.ends > 0 then
+    length = math.min(math.floor((now - record.ends) / ${YIELD_RATIO}), ${MAX_YIELD_US})
+    if length < ${MIN_YIELD_US} or head_since and head_since <= record.ends then
+      return nil
+    end
+  end
+  record.ends = now + length
+  write_yield(key, record, ttl)
+  return length > 0 and math.ceil(length / 1000)
+end

@@ -1,0 +1,122 @@
+//! Where the server keeps no queue, a process that keeps losing the race after a release gets priority.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::Layout;
+use tokio::time::sleep;
+
+use crate::fixture::{Bed, Client, ms, secs, spawn, timed, until};
+
+const RECORD: &str = "lockkeeper_yield:{a}";
+
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    PlainLayout,
+    Quorum,
+}
+
+impl Place {
+    const ALL: [Self; 2] = [Self::PlainLayout, Self::Quorum];
+
+    fn bed(self) -> Bed {
+        match self {
+            Self::PlainLayout => Bed::new(Layout::Plain),
+            Self::Quorum => Bed::quorum(3, Layout::Redisson),
+        }
+    }
+}
+
+/// Starts processes near the server that keep holding "a" for `work`.
+fn contend(bed: &Bed, processes: usize, work: Duration) {
+    for _ in 0..processes {
+        let client = bed.client();
+        spawn(async move {
+            for _ in 0..10_000 {
+                let guard = client.mutex("a").lock().await.unwrap();
+                sleep(work).await;
+                guard.unlock().await.unwrap();
+            }
+        });
+    }
+}
+
+fn far_client(bed: &Bed) -> Client {
+    let client = bed.client();
+    client.link.set_latency(ms(60));
+    client
+}
+
+/// The near processes starve each other too, so the far one is served only because it is the oldest.
+#[test(paused, model = Place::ALL)]
+async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
+    let bed = place.bed();
+    contend(&bed, 6, ms(400));
+    let far = far_client(&bed);
+    for _ in 0..5 {
+        sleep(secs(3)).await;
+        let (guard, took) = timed(far.mutex("a").wait(secs(60)).lock()).await;
+        assert!(took < secs(6), "{took:?}");
+        guard.unwrap().unlock().await.unwrap();
+    }
+}
+
+#[test(paused, model = Place::ALL)]
+async fn far_processes_are_all_served(place: Place) {
+    let bed = place.bed();
+    contend(&bed, 2, ms(100));
+    let use_once = async |client: Client| {
+        let guard = client.mutex("a").wait(secs(60)).lock().await.unwrap();
+        guard.unlock().await.unwrap();
+    };
+    let (_, took) = timed(join_all((0..10).map(|_| use_once(far_client(&bed))))).await;
+    assert!(took < secs(15), "{took:?}");
+}
+
+/// The fenced mutex never yields, so only turns delay its callers.
+#[test(paused)]
+async fn a_turn_that_passes_unused_is_the_only_one_for_two_seconds() {
+    let bed = Bed::new(Layout::Redisson);
+    let near = bed.client();
+    let mutex = near.fenced_mutex("a");
+    let mut guard = mutex.lock().await.unwrap();
+    let far = [far_client(&bed), far_client(&bed)];
+    for client in far.clone() {
+        spawn(async move { client.fenced_mutex("a").lock().await });
+        sleep(ms(300)).await;
+    }
+    // Both lose a race, and claim the priority after the next one. A try takes no notice.
+    for _ in 0..3 {
+        guard.unlock().await.unwrap();
+        guard = mutex.try_lock().await.unwrap();
+        sleep(ms(700)).await;
+    }
+    // The younger one stays away from the turn of the older, which dies.
+    far[0].link.crash();
+    far[1].link.set_latency(ms(200));
+    sleep(ms(100)).await;
+    let mut delays = Vec::new();
+    for _ in 0..3 {
+        guard.unlock().await.unwrap();
+        let (next, took) = timed(mutex.lock()).await;
+        guard = next.unwrap();
+        delays.push(took.as_millis() / 50 * 50);
+        sleep(ms(600)).await;
+    }
+    assert_eq!(delays, [250, 0, 0]);
+    far[1].link.crash();
+    let (_, took) = timed(until("the expiry", || !bed.server().exists(RECORD))).await;
+    assert!(took <= secs(2), "{took:?}");
+}
+
+#[test(paused)]
+async fn waiting_for_one_long_term_writes_nothing() {
+    let bed = Bed::new(Layout::Redisson);
+    let (leader, candidate) = (bed.client(), bed.client());
+    let _term = leader.election("a").campaign().await.unwrap();
+    spawn(async move { candidate.election("a").campaign().await });
+    for _ in 0..100 {
+        sleep(secs(1)).await;
+        assert!(!bed.server().exists(RECORD));
+    }
+}
