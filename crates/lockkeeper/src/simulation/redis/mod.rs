@@ -112,20 +112,25 @@ impl RedisModel {
 
     /// Like [`keeper`](Self::keeper), with other options.
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: ModelOptions) -> Keeper {
-        link.keeper(builder, options.address, options.response_limit, |clock, process, runtime| {
-            let engine = |server: &ModelServer| {
-                let signals = subscriptions::table(link, server, options.response_limit, &runtime);
-                Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))
-            };
-            if !self.is_quorum {
-                return engine(&self.servers[0]);
-            }
-            let node = |server: &ModelServer| QuorumNode {
-                engine: engine(server),
-                name: format!("node {}", server.node()),
-            };
-            let nodes = self.servers.iter().map(node).collect();
-            QuorumEngine::of_nodes(nodes, options.quarantine.unwrap_or_default(), clock, runtime)
-        })
+        link.keeper(
+            builder,
+            options.address,
+            options.response_limit,
+            |clock, process, runtime| {
+                let engine = |server: &ModelServer| {
+                    let signals = subscriptions::table(link, server, options.response_limit, &runtime);
+                    Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))
+                };
+                if !self.is_quorum {
+                    return engine(&self.servers[0]);
+                }
+                let node = |server: &ModelServer| QuorumNode {
+                    engine: engine(server),
+                    name: format!("node {}", server.node()),
+                };
+                let nodes = self.servers.iter().map(node).collect();
+                QuorumEngine::of_nodes(nodes, options.quarantine.unwrap_or_default(), clock, runtime)
+            },
+        )
     }
 }
