@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use super::hold_handle::HoldHandle;
 use super::options::{Options, QueueRef, hold_options};
-use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
-use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, MUTEX, ObjectSpec, mutex_in};
+use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, MUTEX, ObjectSpec};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::guard::hold_methods;

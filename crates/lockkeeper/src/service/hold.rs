@@ -10,7 +10,6 @@ use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
-use crate::base::token::Token;
 use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
 

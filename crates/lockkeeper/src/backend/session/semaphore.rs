@@ -4,7 +4,6 @@
 //! holders, the one with the newest permit has thus counted all others. Curator does the same, so this rule alone keeps
 //! the limit. The queue only decides who tries next, and need not be read at the same instant.
 
-use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ mod key;
 mod redis;
 
 pub(crate) use self::hand_off::{grant_remotely, queued};
-pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, release_without_handoff, signal, write_hold};
+pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, signal};
 #[cfg(feature = "redis")]
 pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call, raise_call};
 

@@ -7,8 +7,6 @@ use tokio::time::Instant;
 use super::*;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
-use crate::backend::redis::connection::sharding::Sharding;
-use crate::backend::redis::renewal::batches;
 use crate::backend::redis::reply::{ScriptReply, Status};
 use crate::base::clock::Clock;
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
@@ -64,8 +62,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
             (server_time(&stage).await + limit, Status::Done),
         ] {
             let entries = [renewing(&target, &owner)];
-            let (script, command) =
-                calls_of(target.spec).renew(&batches(&entries, Sharding::None)[0], Window { use_by, limit });
+            let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, limit });
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = stage.ask(&["PTTL", target.name.as_str()]).await;

@@ -80,7 +80,7 @@ async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
     assert_eq!(waited, ROUND_TRIP);
 }
 
-#[test(paused, model = [1, 4])]
+#[test(paused, model = [1_usize, 4])]
 async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(count: usize) {
     let bed = bed();
     let peer = |_| {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::{
     KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, RWLOCK_KINDS, RWLOCK_NAMES, Step,
-    overlap,
 };
 use crate::backend::recipes::samples;
 use crate::base::kind::ObjectKind;
@@ -206,7 +205,7 @@ impl Moves {
     fn sample(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
         if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
-            let token = [7, 4_000_000_000_000_000][self.random.usize(0..2)];
+            let token = [7, 4_000_000_000_000_000_u64][self.random.usize(0..2)];
             let granted_at = token.saturating_sub([0, 1_000_000, 1_000_001][self.random.usize(0..3)]);
             return Step::Operate(Operation::new(
                 &target,

@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet};
 use crate::fixture::spawn;
 
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
