@@ -14,7 +14,7 @@ pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
 
 /// The message of the error for a token that would reach [`NUMBER_LIMIT`].
 pub(crate) const TOKENS_EXHAUSTED: &str = "no fencing token is left below 2^53, or a key lockkeeper_clock:* or redisson_lock_token:* has other data; \
-     remove that key";
+     removing that key lets tokens fall back to the clock, so first stop all holders, and then reset your fences";
 
 /// A longer `mode` field cannot be ours, and is not read.
 pub(crate) const MAX_MODE_LEN: usize = 16;

@@ -123,6 +123,22 @@ async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
     assert_eq!(bed.node(0).members("lockkeeper_clock:{aaaa}:"), [""]);
 }
 
+/// The node has restarted since the others' clocks were ahead.
+#[test(paused)]
+async fn a_node_whose_mark_is_far_behind_keeps_entries_for_few_names() {
+    let bed = THREE.bed();
+    let high = token_in(&bed, DAY);
+    (1..3).for_each(|node| bed.node(node).reserve_tokens("", high));
+    let client = bed.client();
+    for name in 0..300 {
+        assert!(lock_once(&client, &name.to_string()).await > high);
+    }
+    assert_eq!(bed.node(0).members("lockkeeper_clock:{aaaa}:").len(), 128 + 1);
+    // It has learnt the others' mark, so it can stand in for one of them.
+    bed.network.stop(1);
+    assert!(lock_once(&client, "a").await > high);
+}
+
 #[test(paused, model = QUORUMS)]
 async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
     let bed = nodes.bed();

@@ -11,7 +11,7 @@
 --          {4, server time}         this owner does not hold the lock here
 --          TOKENEXHAUSTED           the clock key is invalid
 --
--- Cost     up to 10 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
+-- Cost     up to 12 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
 local field = ARGV[2] .. '${GRANT_SUFFIX}'
 if kind_of(KEYS[1]) ~= 'hash' or call('HEXISTS', KEYS[1], ARGV[2]) == 0 then
   return {4, now}

@@ -12,7 +12,7 @@
 --          {4, server time}         this owner does not hold the lock here
 --          TOKENEXHAUSTED           the clock key is invalid
 --
--- Cost     up to 10 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
+-- Cost     up to 12 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
 if string_or_empty(KEYS[1]) ~= ARGV[2] then
   return {4, now}
 end

@@ -135,6 +135,10 @@ local function raise_token(record, write)
     call('ZADD', KEYS[2], 'GT', ARGV[1], '')
   else
     call('ZADD', KEYS[2], 'GT', ARGV[1], KEYS[1])
+    local crowded = call('ZRANGE', KEYS[2], -${MAX_NAMES_AHEAD}, -${MAX_NAMES_AHEAD}, 'WITHSCORES')[2]
+    if crowded then
+      call('ZADD', KEYS[2], 'GT', crowded, '')
+    end
     prune_clock(KEYS[2])
   end
   local first, _, since = parse_grant(record)

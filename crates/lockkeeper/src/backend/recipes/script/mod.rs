@@ -21,7 +21,7 @@ use std::sync::OnceLock;
 use redis::{Arg, Cmd, ToRedisArgs};
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::store::token::{MAX_MARK_STEP, MAX_PRUNED_BLOCKS, MIN_BLOCK};
+use crate::backend::recipes::store::token::{MAX_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::backend::recipes::turns::priority::PRIORITY_LUA;
 use crate::backend::recipes::turns::record::RECORD_LUA;
@@ -48,6 +48,7 @@ const COMMON: &[LuaLibrary] = &[
         GRANT_SUFFIX,
         MIN_BLOCK,
         MAX_MARK_STEP,
+        MAX_NAMES_AHEAD,
         MAX_PRUNED_BLOCKS
     ),
     library!("renewal.lua"),
@@ -138,7 +139,6 @@ impl Script {
         let [uncontended, general] = [uncontended, general].map(|part| with_definitions(part, &mut unused));
         let check = match &*general {
             "" => String::new(),
-            _ if std::env::var("NOCHECK").is_ok() => String::new(),
             _ => permissions::check_of(&commands_in(&[&*uncontended, &general].concat())),
         };
         let mut source = [header, &uncontended, &check, &general].join("\n");

@@ -3,8 +3,8 @@
 //! Redis does not undo a script that fails halfway, so a forbidden `PEXPIRE` would leave a lock without expiry. An
 //! administrator can change a user at any time, so each call checks again. The error names the command.
 //!
-//! From Redis 7 on, a script can ask `redis.acl_check_cmd`, which takes about 0.15 µs for each command. On older
-//! servers, and if that finds a fault, the script tries each command on a key that does not exist.
+//! From Redis 7 on, a script can ask `redis.acl_check_cmd`. On older servers, and if that finds a fault, the script
+//! tries each command on a key that does not exist. That is its first key and the byte 255, which no name contains.
 
 const CHECK: &str = include_str!("permissions.lua");
 

@@ -8,7 +8,7 @@
 //!   clock. So its last token is stored under its name. Later blocks remove that entry once the mark has passed it.
 //!
 //! The mark reaches all names, so only clocks move it. A token that is ahead for a reason of its own name, such as
-//! Redisson's token, is stored like a block.
+//! Redisson's token, is stored like a block. Only if a quorum writes back such tokens for many names does the mark follow.
 
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
@@ -30,6 +30,9 @@ pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
 /// A token from another server moves the mark only if it leads that server's clock or the mark by at most this many
 /// microseconds.
 pub(crate) const MAX_MARK_STEP: u64 = 1_000_000;
+
+/// Fewer names than this lead the mark after a token from another server was stored.
+pub(crate) const MAX_NAMES_AHEAD: usize = 128;
 
 /// Consecutive tokens that no hold has taken yet.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +88,8 @@ pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBloc
     };
     store.add_score(clock, MARK.to_owned(), mark, i64::max);
     if record.last() > block.mark {
-        store_under_name(store, target, record.last());
+        store.add_score(clock, target.key().to_owned(), signed(record.last()), i64::max);
+        prune_clock(store, clock);
     }
     if let Some(token) = store.text(target.peer_token_key()) {
         *token = record.last().to_string();
@@ -93,10 +97,8 @@ pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBloc
     record
 }
 
-/// Stores a token that is ahead of the mark, and removes names whose tokens the mark has passed.
-fn store_under_name(store: &mut Store<'_>, target: &Target, token: u64) {
-    let clock = target.clock_key();
-    store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
+/// Removes names from the clock key whose tokens the mark has passed.
+fn prune_clock(store: &mut Store<'_>, clock: &str) {
     let Some(&mark) = store.scores(clock).and_then(|scores| scores.get(MARK)) else {
         return;
     };
@@ -137,6 +139,7 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
 /// Adopts the token that a quorum has granted to `owner`, which must be the holder here.
 ///
 /// A token that follows a clock moves the mark, because an entry for each name would pile up on the slower servers.
+/// So would the entries for the tokens of a server whose mark leads its clock, which [`MAX_NAMES_AHEAD`] prevents.
 pub(crate) fn raise(
     store: &mut Store<'_>,
     target: &Target,
@@ -144,11 +147,17 @@ pub(crate) fn raise(
     token: u64,
     granted_at: u64,
 ) -> Result<(), StepError> {
+    let clock = target.clock_key();
     let mark = token_after(store, target, MARK)?.max(store.now.server_time);
     if token <= mark.max(granted_at) + MAX_MARK_STEP {
-        store.add_score(target.clock_key(), MARK.to_owned(), signed(token), i64::max);
+        store.add_score(clock, MARK.to_owned(), signed(token), i64::max);
     } else {
-        store_under_name(store, target, token);
+        store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
+        let crowded = store.sorted(clock).into_iter().nth_back(MAX_NAMES_AHEAD - 1);
+        if let Some((score, _)) = crowded {
+            store.add_score(clock, MARK.to_owned(), score, i64::max);
+        }
+        prune_clock(store, clock);
     }
     if let Some(text) = stored_record(store, target, owner)
         && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)

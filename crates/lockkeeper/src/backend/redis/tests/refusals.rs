@@ -149,7 +149,7 @@ fn user(without: &str, rest: &str) -> String {
         "hexists",
         "hset",
         "hdel",
-        "get",
+        "hget",
         "getrange",
         "exists",
         "set",

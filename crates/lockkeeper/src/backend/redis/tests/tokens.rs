@@ -1,6 +1,7 @@
 //! Fencing tokens: where they come from, and that they never fall.
 
 use super::*;
+use crate::backend::recipes::store::token::MAX_NAMES_AHEAD;
 use crate::engine::{Action, Cause, Operation};
 use crate::error::{Effect, Refusal};
 
@@ -104,6 +105,24 @@ async fn only_the_holder_writes_a_token_back() {
         let elsewhere = super::target(layout, &format!("other{layout:?}"));
         assert!(stage.granted(&asking(&elsewhere, &other)).await.0 < first + lead);
     }
+}
+
+/// The tokens come from a server whose mark leads its clock, so each name would get an entry.
+#[test(wire)]
+async fn the_mark_follows_once_many_names_are_written_back_far_ahead() {
+    let stage = Stage::new().await;
+    let mut granted = Vec::new();
+    for number in 0..=MAX_NAMES_AHEAD as u64 {
+        let (target, holder) = (target(Layout::Plain, &number.to_string()), owner());
+        granted.push(stage.granted(&asking(&target, &holder)).await.0);
+        let (token, granted_at) = ((1 << 52) + number, 7);
+        let raise = Operation::new(&target, Action::RaiseToken { token, granted_at }, &holder);
+        stage.perform(raise).await.unwrap();
+    }
+    let ahead = granted.iter().position(|token| *token > 1 << 52);
+    assert_eq!(ahead, Some(MAX_NAMES_AHEAD));
+    let entries: usize = stage.ask(&["ZCARD", target(Layout::Plain, "a").clock_key()]).await;
+    assert_eq!(entries, MAX_NAMES_AHEAD + 1);
 }
 
 #[test(wire)]

@@ -18,8 +18,8 @@ use crate::base::owner::OwnerSource;
 use crate::base::pattern::Pattern;
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
-    JOB_LOCK, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release, SEMAPHORE, WRITER,
-    Waiting,
+    JOB_LOCK, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release, SEMAPHORE, Starving,
+    WRITER, Waiting,
 };
 use crate::error::Refusal;
 
@@ -170,6 +170,15 @@ impl Trial {
         self.step(Step::Acquire(acquire)).await;
     }
 
+    /// Claims the priority if the object is busy, and otherwise uses it.
+    async fn starve(&self, target: &Arc<Target>, owner: &Owner) {
+        let acquire = Acquire {
+            starving: Some(Starving { id: 7, waited: 5_000 }),
+            ..asking(target, owner)
+        };
+        self.step(Step::Acquire(acquire)).await;
+    }
+
     async fn renew(&self, target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) {
         let entry = Renew {
             lease,
@@ -209,6 +218,7 @@ impl Trial {
             self.acquire(&target, &second, 5_000, waited).await;
             self.acquire(&target, &third, 5_000, waited).await;
         }
+        self.starve(&target, &second).await;
         // Cover extending the TTL, capping it at the longest lease, and extending with another longest lease.
         self.renew(&target, &first, 30_000, 30_000).await;
         self.renew(&target, &first, 1_000, 2_000).await;
@@ -281,7 +291,15 @@ impl Trial {
                     ..asking(&target, &second)
                 };
                 self.step(polling.into()).await;
+                self.starve(&target, &second).await;
                 self.release(&target, &first).await;
+                // The turn of the starving process starts, and it takes that turn.
+                let waiting = Acquire {
+                    yields: true,
+                    ..asking(&target, &first)
+                };
+                self.step(waiting.into()).await;
+                self.starve(&target, &second).await;
             }
             spec if [&JOB_LOCK, &PLAIN_JOB_LOCK].contains(&spec) => {
                 for until in [u64::MAX >> 12, 1] {

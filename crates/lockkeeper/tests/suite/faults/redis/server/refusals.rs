@@ -266,6 +266,25 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     }
 }
 
+/// The script once wrote the lock and then failed, so that the name blocked everybody for good.
+#[test(wire)]
+async fn a_user_who_may_not_set_an_expiry_leaves_no_lock() {
+    let server = RedisServer::builder()
+        .user("u", "on >secret ~* &* +@all -pexpire")
+        .start();
+    let url = format!("redis://u:secret@{}", server.address());
+    let keeper = Keeper::connect(&url).await.unwrap();
+    for error in [
+        keeper.mutex("a").try_lock().await.unwrap_err(),
+        keeper.mutex("a").lock().await.unwrap_err(),
+        keeper.fair_mutex("a").lock().await.unwrap_err(),
+    ] {
+        assert_eq!(refusal_of(&error), Refusal::Permission);
+        assert!(error.to_string().contains("'pexpire'"), "{error}");
+    }
+    assert_eq!(server.keys().await, [""; 0]);
+}
+
 /// Connecting reports NOAUTH and WRONGPASS without showing the password.
 #[test(wire)]
 async fn wrong_credentials_are_reported_at_once_and_not_shown() {
