@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+mod bursts;
 mod fixture;
 mod network;
 mod quorum;

@@ -55,6 +55,10 @@ struct Shared {
 
 struct State {
     latency: Duration,
+    /// How long a server works on each request.
+    service_time: Duration,
+    /// When each node has worked off the requests that it has.
+    busy_until: BTreeMap<usize, Duration>,
     links: Vec<LinkState>,
     /// The nodes that do not work.
     outages: BTreeMap<usize, Outage>,
@@ -90,6 +94,8 @@ impl Network {
             clock: Arc::new(VirtualClock(Instant::now())),
             state: Mutex::new(State {
                 latency: DEFAULT_LATENCY,
+                service_time: Duration::ZERO,
+                busy_until: BTreeMap::new(),
                 links: Vec::new(),
                 outages: BTreeMap::new(),
                 rules: Vec::new(),
@@ -134,6 +140,19 @@ impl Network {
     /// Sets how long a message takes in each direction. Tokio's timers count whole milliseconds.
     pub fn set_latency(&self, latency: Duration) {
         self.state().latency = latency;
+    }
+
+    /// Makes each server run its requests one after the other, and take this long for each. By default it takes no time.
+    pub fn set_service_time(&self, time: Duration) {
+        self.state().service_time = time;
+    }
+
+    /// Adds a request to the work of a node, and returns how long it takes until that is done.
+    fn enqueue_at(&self, node: usize) -> Duration {
+        let (now, state) = (self.now(), &mut *self.state());
+        let busy_until = state.busy_until.entry(node).or_default();
+        *busy_until = now.max(*busy_until) + state.service_time;
+        *busy_until - now
     }
 
     /// Selects calls of all links for a fault.

@@ -155,6 +155,7 @@ impl Trip {
         run: &mut impl FnMut() -> Result<T, StepError>,
     ) -> Option<Result<T, StepError>> {
         let node = self.call.node;
+        pause(self.link.network().enqueue_at(node)).await;
         let is_awake = |state: &State| !matches!(state.outages.get(&node), Some(Outage::Frozen(_)));
         self.link.until(is_awake).await;
         let outage = self.link.network().state().outages.get(&node).copied();

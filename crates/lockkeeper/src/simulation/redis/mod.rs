@@ -41,6 +41,8 @@ pub struct ModelOptions {
     pub hands_off: bool,
     /// Whether the keeper learns of [failovers](ModelServer::announce_failover), as it does behind sentinels.
     pub has_sentinels: bool,
+    /// The shard of each name, as on a cluster. The model keeps all shards on one server.
+    pub shard_of: fn(&str) -> u64,
 }
 
 impl Default for ModelOptions {
@@ -51,6 +53,7 @@ impl Default for ModelOptions {
             quarantine: None,
             hands_off: true,
             has_sentinels: false,
+            shard_of: |_| 0,
         }
     }
 }

@@ -55,7 +55,7 @@ async fn without_the_rule_there_are_two_holders() {
 }
 
 /// The first two nodes abstain without a request, so the attempt has failed before the third is asked.
-#[test(paused, model = [Duration::ZERO, ms(300)])]
+#[test(paused, model = [Duration::ZERO, ms(100), ms(300)])]
 async fn an_attempt_that_fails_at_once_leaves_no_record(wait: Duration) {
     let bed = THREE.bed();
     (0..2).for_each(|node| bed.node(node).restart());

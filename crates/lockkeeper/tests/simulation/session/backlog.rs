@@ -36,10 +36,9 @@ async fn a_wait_without_a_limit_outlasts_a_backlog(flavour: Flavour) {
     assert_eq!((ended, took.as_secs()), (Ok(Unlocked::Freed), 40));
 }
 
-/// The request that was under way at the last progress ends with the next even second.
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
-async fn an_outage_counts_from_the_last_backlog(flavour: Flavour) {
-    for (progress, expected) in [(&[][..], 10), (&[1], 12), (&[3], 14), (&[1, 5], 16)] {
+async fn an_outage_counts_from_the_last_reply(flavour: Flavour) {
+    for (progress, expected) in [(&[][..], 10), (&[1], 11), (&[3], 13), (&[1, 5], 15)] {
         let (ended, took) = outcome(flavour, None, progress).await;
         assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
         assert_eq!(took.as_secs(), expected, "{progress:?}");
@@ -57,7 +56,8 @@ async fn an_early_backlog_hides_no_later_silence(flavour: Flavour) {
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
-    for (wait, progress) in [(secs(6), &[5][..]), (secs(6), &[1, 3, 5]), (secs(4), &[3])] {
+    for (wait, progress) in [(6, &[5][..]), (6, &[1, 3, 5]), (4, &[3]), (9, &[8])] {
+        let wait = secs(wait);
         let (ended, took) = outcome(flavour, Some(wait), progress).await;
         assert!(matches!(ended, Err(Error::TimedOut { .. })), "{progress:?}: {ended:?}");
         assert_eq!(took, wait);

@@ -130,7 +130,7 @@ async fn acquire(world: &World, client: &Client, turn: &Turn) -> Option<Result<G
             if let std::task::Poll::Ready(result) = poll!(&mut call) {
                 return Some(result);
             }
-            world.stalls(time);
+            world.delays_others(time);
             sleep(time).await;
         }
         _ => {}

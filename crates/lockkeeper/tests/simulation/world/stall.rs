@@ -1,4 +1,4 @@
-//! An expected failure: a caller that is not polled makes its neighbour report an outage.
+//! A caller that is not polled says nothing about the server.
 
 use std::pin::pin;
 
@@ -7,16 +7,16 @@ use futures_util::poll;
 use super::run::run_with;
 use super::scenario::{Object, Scenario, Store, ms};
 
-/// The reply to the first caller has arrived, but is not read. The second caller takes that for the server's silence.
+/// The reply to the first caller has arrived, but is not read. The second caller must not take that for silence.
 #[test]
-fn expected_failure_a_stalled_caller_makes_a_healthy_server_seem_unreachable() {
+fn a_stalled_caller_does_not_make_a_healthy_server_seem_unreachable() {
     let scenario = || Scenario::new(Store::Redis, Object::Mutex);
     let outcome = run_with(0, false, scenario, async |world| {
         let mutex = world.client(0).keeper.mutex("a");
         let mut stalled = pin!(mutex.lock());
         assert!(poll!(&mut stalled).is_pending());
         let error = mutex.clone().wait(ms(700)).lock().await.unwrap_err();
-        assert!(error.is_unreachable(), "this test must now expect a timeout: {error:?}");
+        assert!(error.is_contention(), "{error:?}");
         Ok(())
     });
     assert_eq!(outcome.finding, None);

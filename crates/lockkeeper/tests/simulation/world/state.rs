@@ -88,8 +88,6 @@ pub(crate) struct World {
     faults: Arc<Mutex<FaultRecord>>,
     /// When the last long hold or stall ends.
     delayed_until: Cell<Duration>,
-    /// When the last stall ends.
-    stalled_until: Cell<Duration>,
     rounds: Cell<u32>,
 }
 
@@ -113,7 +111,6 @@ impl World {
             holds: Cell::new(0),
             longest_wait: Cell::default(),
             delayed_until: Cell::default(),
-            stalled_until: Cell::default(),
             rounds: Cell::new(0),
             scenario,
             network,
@@ -239,9 +236,7 @@ impl World {
     /// Checks that a fault explains the error of a call that began at `called`.
     pub(crate) fn explain(&self, called: Duration, error: &Error) -> Result<(), Finding> {
         let is_of_a_fault = error.is_retryable() || error.is_lost() || matches!(error, Error::OutcomeUnknown { .. });
-        // That expected failure has its own test.
-        let is_of_a_stall = error.is_unreachable() && called < self.stalled_until.get();
-        if is_of_a_stall || (is_of_a_fault && !self.is_calm_since(called)) {
+        if is_of_a_fault && !self.is_calm_since(called) {
             return Ok(());
         }
         Err((Violation::FailedWithoutFault, format!("called at {called:?}: {error}")))
@@ -252,12 +247,6 @@ impl World {
     /// Announces that a caller may block the others for this long, which does not count against their bound.
     pub(crate) fn delays_others(&self, time: Duration) {
         self.delayed_until.set(self.delayed_until.get().max(self.now() + time));
-    }
-
-    /// Announces that a caller's future is not polled for this long.
-    pub(crate) fn stalls(&self, time: Duration) {
-        self.delays_others(time);
-        self.stalled_until.set(self.stalled_until.get().max(self.now() + time));
     }
 
     /// Awaits a call, at most for the [`PROGRESS_BOUND`] after the last fault.

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::Matcher;
-use lockkeeper::{Error, Keeper, Layout};
+use lockkeeper::{Error, Keeper, Layout, Polling};
+use tokio::time::sleep;
 
 use super::{times_out_after, unreachable_after};
-use crate::fixture::{Bed, ms};
+use crate::fixture::{Bed, ms, secs};
 
 const OBJECTS: [&str; 9] = [
     "mutex", "plain", "fair", "several", "reader", "writer", "permit", "leader", "latch",
@@ -37,4 +38,36 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
     slow.remove();
     bed.network.freeze(0);
     assert_eq!(unreachable_after(wait_for(object, &client, ms(600))).await, ms(600));
+}
+
+/// A server that has answered during the wait is unreachable only after a response limit of silence.
+#[test(paused, model = [(400, false), (1_700, false), (2_100, true)])]
+async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
+    let (bed, (silence, is_outage), wait) = (Bed::new(Layout::Redisson), row, secs(5));
+    let (client, holder) = (bed.client(), bed.client());
+    let _held = holder.mutex("a").lock().await.unwrap();
+    let mutex = client.mutex("a").polling(Polling::every(ms(50))).wait(wait);
+    let (ended, ()) = tokio::join!(mutex.lock(), async {
+        sleep(wait - ms(silence)).await;
+        bed.network.freeze(0);
+    });
+    let error = ended.unwrap_err();
+    assert_eq!((error.is_unreachable(), error.is_contention()), (is_outage, !is_outage), "{error:?}");
+}
+
+/// The second caller sends nothing, and learns from the requests of the first.
+#[test(paused)]
+async fn a_waiter_behind_another_caller_reports_what_that_meets() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let behind = async |name| {
+        let (first, second) = (client.mutex(name).wait(secs(1)), client.mutex(name).wait(ms(600)));
+        tokio::join!(biased; first.lock(), second.lock()).1.unwrap_err()
+    };
+    let refusing = client.link.on(Matcher::requests()).refuse(lockkeeper::Refusal::NotReady);
+    let error = behind("refused").await;
+    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    refusing.remove();
+    bed.network.freeze(0);
+    assert!(behind("frozen").await.is_unreachable());
 }

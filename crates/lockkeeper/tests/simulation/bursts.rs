@@ -1,0 +1,184 @@
+//! Thousands of callers arrive at once at a slow server. They queue in the client, and the server counts as busy.
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, poll_immediate};
+use lockkeeper::simulation::{Flavour, Matcher, ModelOptions, Network, RedisModel, SessionModel, SessionOptions, seed};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use crate::fixture::{Bed, ROUND_TRIP, acquires, ms, secs, spawn, timed};
+
+const BURST: usize = 5_000;
+
+/// The burst thus needs longer than a response limit, and than the patience of a call without a limit.
+const SERVICE_TIME: Duration = ms(3);
+
+/// Enough for the requests that a keeper has in flight.
+const SHORT_QUEUE: Duration = ms(1_200);
+
+#[derive(Clone, Copy, Debug)]
+enum Family {
+    Redis,
+    Session,
+}
+
+const FAMILIES: [Family; 2] = [Family::Redis, Family::Session];
+
+/// Two keepers of one slow server.
+async fn keepers(network: &Network, family: Family) -> [Keeper; 2] {
+    network.keep_log(false);
+    network.set_service_time(SERVICE_TIME);
+    let links = [network.link(), network.link()];
+    match family {
+        Family::Redis => {
+            let model = RedisModel::new(network);
+            links.map(|link| model.keeper_with(&link, Keeper::builder(), ModelOptions::default()))
+        }
+        Family::Session => {
+            let model = SessionModel::new(network, Flavour::Etcd);
+            model.steady();
+            let connect = async |link| {
+                let keeper = model.connect(link, Keeper::builder(), SessionOptions::default());
+                keeper.await.unwrap()
+            };
+            [connect(&links[0]).await, connect(&links[1]).await]
+        }
+    }
+}
+
+/// A hold that needs a renewal every few seconds.
+async fn unrelated_hold(keeper: &Keeper) -> MutexGuard {
+    let mutex = keeper.mutex("unrelated").lease(Lease::renewed(secs(9)));
+    mutex.lock().await.unwrap()
+}
+
+async fn stays_held(guard: &MutexGuard, length: Duration) {
+    for _ in 0..length.as_millis() / 50 {
+        sleep(ms(50)).await;
+        assert_eq!(guard.state(), HoldState::Held);
+    }
+}
+
+/// Tries [`BURST`] free names, each in a task that returns its guard and how long it took.
+fn tries(keeper: &Keeper, prefix: &str) -> Vec<JoinHandle<(Result<MutexGuard, Error>, Duration)>> {
+    let mutexes = (0..BURST).map(|number| keeper.mutex(format!("{prefix}{number}")).lease(Lease::fixed(secs(600))));
+    let tries = mutexes.map(|mutex| spawn(async move { timed(mutex.try_lock()).await }));
+    tries.collect()
+}
+
+/// The waiters use a hundred names, because the models copy a whole queue for each request.
+#[test(paused, model = FAMILIES)]
+async fn fair_waiters_queue_and_an_unrelated_hold_stays_held(family: Family) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, other] = keepers(&network, family).await;
+    let name = |number: usize| format!("hot{}", number % 100);
+    let held = join_all((0..100).map(async |number| other.fair_mutex(name(number)).lock().await.unwrap())).await;
+    let unrelated = unrelated_hold(&keeper).await;
+    let mutexes = (0..BURST).map(|number| keeper.fair_mutex(name(number)));
+    let waiters = Vec::from_iter(mutexes.map(|mutex| spawn(async move { mutex.lock().await?.unlock().await })));
+    stays_held(&unrelated, secs(40)).await;
+    assert_eq!(waiters.iter().filter(|waiter| waiter.is_finished()).count(), 0);
+    drop(held);
+    for ended in timed(join_all(waiters)).await.0 {
+        ended.unwrap().unwrap();
+    }
+    assert_eq!(unrelated.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[test(paused, model = FAMILIES)]
+async fn every_try_on_a_free_name_succeeds_and_delays_no_release(family: Family) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, _] = keepers(&network, family).await;
+    let (unrelated, released) = (unrelated_hold(&keeper).await, keeper.mutex("released").lock().await);
+    let tries = tries(&keeper, "row");
+    sleep(ms(100)).await;
+    let (unlocked, took) = timed(released.unwrap().unlock()).await;
+    let (tries, ()) = tokio::join!(join_all(tries), stays_held(&unrelated, secs(20)));
+    let guards = Vec::from_iter(tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
+    assert_eq!(guards.len(), BURST);
+    assert!(unlocked == Ok(Unlocked::Freed) && took < SHORT_QUEUE, "{unlocked:?}, {took:?}");
+    // The clean-up is a burst too.
+    drop(guards);
+    stays_held(&unrelated, secs(20)).await;
+}
+
+#[test(paused, model = FAMILIES)]
+async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, _] = keepers(&network, family).await;
+    network.freeze(0);
+    let tries = tries(&keeper, "row");
+    sleep(ms(1)).await;
+    let (limited, unlimited) = (keeper.mutex("limited").wait(ms(700)), keeper.mutex("unlimited"));
+    let (limited, unlimited) = tokio::join!(timed(limited.lock()), timed(unlimited.lock()));
+    let tries = join_all(tries).await.into_iter().map(|tried| (tried.unwrap(), secs(2)));
+    for ((ended, took), expected) in tries.chain([(limited, ms(700)), (unlimited, secs(10))]) {
+        assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
+        assert_eq!(took, expected);
+    }
+}
+
+#[test(paused, model = FAMILIES)]
+async fn a_time_limit_covers_the_queue_and_leaves_nothing_behind(family: Family) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, other] = keepers(&network, family).await;
+    let _tries = tries(&keeper, "row");
+    sleep(ms(1)).await;
+    let (ended, took) = timed(keeper.mutex("last").wait(secs(3)).lock()).await;
+    assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+    assert_eq!(took, secs(3));
+    sleep(secs(15)).await;
+    other.mutex("last").try_lock().await.unwrap();
+}
+
+#[test(paused)]
+async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
+    let bed = Bed::new(Layout::Redisson);
+    bed.network.keep_log(false);
+    let options = ModelOptions {
+        shard_of: |name| name.starts_with("silent").into(),
+        ..ModelOptions::default()
+    };
+    let client = bed.client_with(Keeper::builder(), options);
+    let is_silent = Matcher::any().when(|call| call.names.iter().any(|name| name.starts_with("silent")));
+    client.link.on(is_silent).black_hole();
+    let silent = tries(&client, "silent");
+    // The later rounds meet the clean-up of the tries.
+    for _ in 0..10 {
+        sleep(ms(300)).await;
+        let (guard, took) = timed(client.mutex("healthy").lock()).await;
+        drop(guard.unwrap());
+        sleep(ROUND_TRIP).await;
+        assert_eq!((took, bed.server().exists("healthy")), (ROUND_TRIP, false));
+    }
+    for (ended, took) in join_all(silent).await.into_iter().map(Result::unwrap) {
+        assert_eq!((ended.unwrap_err().is_unreachable(), took), (true, secs(2)));
+    }
+}
+
+/// As in a buffered stream whose consumer takes another lock.
+#[test(paused)]
+async fn callers_that_are_not_polled_block_no_other() {
+    let client = Bed::new(Layout::Redisson).client();
+    let mutexes = Vec::from_iter((0..1_000).map(|number| client.mutex(&format!("row{number}"))));
+    let mut stalled = Vec::from_iter(mutexes.iter().map(|mutex| Box::pin(mutex.lock())));
+    for locking in &mut stalled {
+        assert!(poll_immediate(locking).await.is_none());
+    }
+    let (guard, took) = timed(client.mutex("other").try_lock()).await;
+    assert!(guard.is_ok() && took <= ROUND_TRIP * 10, "{guard:?}, {took:?}");
+}
+
+/// The first request is lost, and the renewals of another hold show that the server works.
+#[test(paused)]
+async fn a_try_is_repeated_while_the_server_answers_others() {
+    let client = Bed::new(Layout::Redisson).client();
+    let _renewed = client.mutex("other").lease(Lease::renewed(secs(3))).lock().await.unwrap();
+    client.link.on(acquires("a")).times(1).black_hole();
+    client.mutex("a").try_lock().await.unwrap();
+    client.link.on(acquires("b")).black_hole();
+    let (ended, took) = timed(client.mutex("b").try_lock()).await;
+    assert_eq!((ended.unwrap_err().is_unreachable(), took), (true, secs(10)));
+}
