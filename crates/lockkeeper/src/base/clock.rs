@@ -34,6 +34,9 @@ pub trait Clock: Any + fmt::Debug + Send + Sync {
 pub(crate) struct Moment(u64);
 
 impl Moment {
+    /// A moment before every reading of the clock.
+    pub(crate) const ZERO: Self = Self(0);
+
     /// A moment that is never reached.
     pub(crate) const MAX: Self = Self(u64::MAX);
 

@@ -30,8 +30,6 @@ pub(crate) enum Cause {
     Unreachable(String),
     /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
     NoReply(String, Duration),
-    /// A timeout behind the keeper's own earlier requests, which the server is answering.
-    Backlog,
     /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
     /// the step can be retried immediately.
     Late,
@@ -73,6 +71,8 @@ impl Cause {
 pub(crate) struct NoQuorum {
     pub(crate) needed: usize,
     pub(crate) nodes: Vec<(String, NodeOutcome)>,
+    /// The longest silence of a node, if the silent nodes could still have completed a majority.
+    pub(crate) silence: Option<Duration>,
 }
 
 impl StepError {
@@ -102,7 +102,7 @@ impl StepError {
 
     /// Whether the connection failed or timed out before a reply arrived.
     pub(crate) const fn is_unanswered(&self) -> bool {
-        matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Backlog)
+        matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..))
     }
 
     /// Whether the request can have no further effect, because it was answered or never sent.
@@ -110,18 +110,12 @@ impl StepError {
         !self.is_unanswered() || self.effect == Effect::None
     }
 
-    /// Whether the only problem is a backlog, or a silence that is too short to count as an outage.
-    pub(crate) fn is_inconclusive(&self) -> bool {
+    /// How long the request waited, if a missing reply is its only problem. The server may then just be busy.
+    pub(crate) const fn silence(&self) -> Option<Duration> {
         match &self.cause {
-            Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
-            Cause::Backlog => true,
-            Cause::NoQuorum(NoQuorum { needed, nodes }) => {
-                let is_lost =
-                    |(_, outcome): &&_| matches!(outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));
-                let is_pending = |(_, outcome): &_| matches!(outcome, NodeOutcome::Pending);
-                nodes.len() - nodes.iter().filter(is_lost).count() >= *needed && nodes.iter().any(is_pending)
-            }
-            _ => false,
+            Cause::NoReply(_, silence) => Some(*silence),
+            Cause::NoQuorum(none) => none.silence,
+            _ => None,
         }
     }
 
@@ -133,7 +127,8 @@ impl StepError {
         if later.effect == Effect::Possible {
             self.effect = Effect::Possible;
         }
-        if !later.is_inconclusive() || self.is_inconclusive() {
+        let is_brief = |error: &Self| error.silence().is_some_and(|silence| silence < NO_REPLY_AFTER);
+        if !is_brief(&later) || is_brief(self) {
             self.cause = later.cause;
         }
     }
@@ -141,7 +136,7 @@ impl StepError {
     /// Whether a retry may succeed without an operator's intervention.
     pub(crate) fn is_transient(&self) -> bool {
         match &self.cause {
-            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Backlog => true,
+            Cause::Unreachable(_) | Cause::NoReply(..) => true,
             Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => true,
             Cause::Refused(refusal, _) => refusal.is_transient(),
             Cause::WrongKind(_) | Cause::NotHeld | Cause::Tls(..) => false,
@@ -184,7 +179,6 @@ impl StepError {
             Cause::Unreachable(detail) => unreachable(detail),
             Cause::WrongKind(found) => unreachable(found.to_string()),
             Cause::NoReply(missing, silence) => unreachable(no_reply(&missing, silence)),
-            Cause::Backlog => unreachable("too slow: earlier requests of this keeper are still queued".to_owned()),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
             Cause::Revoked => unreachable("the attempt was cancelled before its request was sent".to_owned()),
             Cause::ResultLost => {
@@ -199,7 +193,7 @@ impl StepError {
                 detail,
                 effect,
             },
-            Cause::NoQuorum(NoQuorum { needed, nodes }) => Error::NoQuorum {
+            Cause::NoQuorum(NoQuorum { needed, nodes, .. }) => Error::NoQuorum {
                 doing,
                 name,
                 needed,

@@ -110,6 +110,18 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         Support::of(target.spec)
     }
 
+    /// Identifies the server that has a name now, if names are spread over servers that can fail alone.
+    fn shard_of(&self, _name: &Name) -> u64 {
+        0
+    }
+
+    /// When the store last replied on behalf of a caller. `None` if each answer to a step is one such reply.
+    ///
+    /// An engine with sessions answers some steps by itself, and needs several replies for others.
+    fn last_reply(&self) -> Option<Moment> {
+        None
+    }
+
     /// Diagnoses the members. Redis is diagnosed without an engine.
     fn diagnose(&self) -> BoxFuture<'_, Result<Vec<diagnosis::Diagnosis>, StepError>> {
         Box::pin(async { Ok(Vec::new()) })

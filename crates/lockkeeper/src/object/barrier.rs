@@ -134,9 +134,11 @@ impl Barrier {
     /// - [`Error::TimedOut`] if the [limit](Self::limit) is reached. This breaks the barrier.
     /// - [`Error::Invalid`] for the name, the lease or the number of participants, also if that number differs from
     ///   the current round's.
-    /// - [`Error::Unreachable`] if the server does not reply within the limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). This breaks the
-    ///   barrier.
+    /// - [`Error::Unreachable`] if the limit is reached and the server does not confirm within 250 ms that the
+    ///   participant has left. Without a limit, it is returned after the server has been silent for
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). The outcome is then
+    ///   unknown: the round may have opened for the others. Otherwise it breaks when the server learns that the
+    ///   participant has left, or when its lease expires.
     /// - [`Error::WrongKind`], [`Error::Refused`] or [`Error::Closed`].
     ///
     /// # Cancelling

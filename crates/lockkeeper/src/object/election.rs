@@ -16,6 +16,7 @@ use crate::engine::{Busy, ELECTION, Inspect, Lane};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::Request;
+use crate::service::outage::Patience;
 use crate::service::retry::ask_until;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;
@@ -191,11 +192,11 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
     Box::pin(async move {
         let (core, target) = (&queue.core, &queue.target);
         core.check_open()?;
-        let until = core.clock_now().plus(core.settings.unreachable_after);
+        let patience = Patience::for_silence(core.settings.unreachable_after, core.clock_now());
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
             biased;
-            answer = ask_until(core, Lane::Foreground, &target.name, until, inspect) => answer,
+            answer = ask_until(core, Lane::Foreground, &target.name, patience, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::retry::{FailureStreak, ask_until};
+use super::outage::{FailureStreak, Patience};
+use super::retry::ask_until;
+use super::traffic::{RequestClass, ServerTraffic};
 use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
@@ -90,6 +92,15 @@ impl Request {
             .max(settings.response_limit)
             .min(settings.unreachable_after)
     }
+
+    /// The patience of a direct attempt that begins `now`, for a call that began at `started`.
+    pub(super) fn patience(&self, settings: &Settings, started: Moment, now: Moment) -> Patience {
+        let window = self.attempt_window(settings);
+        match self.budget {
+            Budget::Try => Patience::for_silence(window.min(settings.response_limit), started),
+            _ => Patience::for_silence(window, now).at_most(self.deadline(settings, started)),
+        }
+    }
 }
 
 /// An attempt to acquire an object. All its retries use one owner id.
@@ -97,6 +108,8 @@ impl Request {
 pub(super) struct Attempt {
     pub(super) step: Acquire,
     pub(super) spec: HoldSpec,
+    /// Whether no other attempt follows if this one fails.
+    is_try: bool,
     /// When the caller began to wait, if it asks for a queue entry.
     waits_since: Option<Moment>,
     /// Renewed for each use, because an attempt with a queue entry is reused.
@@ -157,13 +170,17 @@ impl Attempt {
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };
-        Self::of_step(step, spec, handoff_time)
+        Self {
+            is_try: request.budget == Budget::Try,
+            ..Self::of_step(step, spec, handoff_time)
+        }
     }
 
     pub(super) const fn of_step(step: Acquire, spec: HoldSpec, handoff_time: Duration) -> Self {
         Self {
             step,
             spec,
+            is_try: false,
             waits_since: None,
             starving: Mutex::new(None),
             handoff_time,
@@ -214,11 +231,49 @@ impl Attempt {
         self.spec == request.spec && (self.step.block >= block || self.step.target.keeps_entries())
     }
 
-    /// Sends the request, and retries transient failures up to `until`.
-    pub(super) async fn run(self: &Arc<Self>, core: &Core, lane: Lane, until: Moment) -> AttemptOutcome {
-        let target = &self.step.target;
+    /// Like [`run`](Self::run), on the keeper's thread and after waiting for a slot of this class.
+    pub(super) async fn run_in_turn(
+        self: &Arc<Self>,
+        core: &Core,
+        class: RequestClass,
+        patience: Patience,
+    ) -> AttemptOutcome {
+        let name = &self.step.target.name;
+        let server = core.server_of(name);
+        let error = match core
+            .patiently(name, "answer", patience, server.slot(class, core.closes()))
+            .await
+        {
+            Ok(Some(_slot)) => return self.run(core, &server, Lane::Background, patience).await,
+            Ok(None) => StepError::not_sent("the keeper is closed"),
+            Err(error) => error,
+        };
+        let answered = core.last_answer(&server);
+        AttemptOutcome::Failed(FailureStreak::of(
+            error,
+            patience.after_answer(answered).since,
+            answered,
+        ))
+    }
+
+    /// Sends the request, and retries transient failures. The `patience` may have begun while the attempt was queued.
+    pub(super) async fn run(
+        self: &Arc<Self>,
+        core: &Core,
+        server: &ServerTraffic,
+        lane: Lane,
+        patience: Patience,
+    ) -> AttemptOutcome {
+        let (target, now) = (&self.step.target, core.clock_now());
+        let patience = patience.after_answer(core.last_answer(server));
+        // A waiter makes a new attempt. A try has only this one, and repeats it while the server answers others.
+        let last_retry = if self.is_try {
+            now.plus(core.settings.unreachable_after)
+        } else {
+            patience.end()
+        };
         // A grant is useless once its lease has expired, but a refusal is not.
-        let until = until.min(core.clock_now().plus(self.spec.terms.trusted().max(NO_REPLY_AFTER)));
+        let patience = patience.at_most(last_retry.min(now.plus(self.spec.terms.trusted().max(NO_REPLY_AFTER))));
         let step = || {
             let mut step = self.step.clone();
             step.starving = *lock(&self.starving);
@@ -229,9 +284,13 @@ impl Attempt {
         };
         // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
         self.replied_at.store(0, Ordering::Release);
-        let answer = match ask_until(core, lane, &target.name, until, step).await {
+        let answer = match ask_until(core, lane, &target.name, patience, step).await {
             Ok(answer) => answer,
-            Err(failures) => return AttemptOutcome::Failed(failures),
+            Err(mut failures) => {
+                // The wait before the first request was silent too.
+                failures.sent = failures.sent.min(patience.since);
+                return AttemptOutcome::Failed(failures);
+            }
         };
         self.replied_at.store(answer.stamp, Ordering::Release);
         let mut grant = match answer.reply {
@@ -248,7 +307,7 @@ impl Attempt {
                     Err(error) => {
                         self.step.requests.undo();
                         let error = StepError::none(Cause::Lease(Box::new(error)));
-                        return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, core.clock_now()));
+                        return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
                     }
                 };
                 let mut grant = self.grant(since, first_token, block);
@@ -352,8 +411,9 @@ mod tests {
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
         let request = Options::default().waiting().unwrap();
         let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
-        holder.run(&core, Lane::Background, Moment::MAX).await;
-        waiter.run(&core, Lane::Background, Moment::MAX).await;
+        let patience = Patience::until(Moment::MAX);
+        holder.run_in_turn(&core, RequestClass::Waiter, patience).await;
+        waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
         let refused_at = waiter.replied_at().unwrap();
         let message = remote_grant(refused_at, 1, refused_at / 1_000 + 10_000, Duration::from_secs(10));
         assert!(waiter.handed_off(message, core.now()).is_some());
@@ -368,7 +428,7 @@ mod tests {
         assert_eq!(grant.map(|grant| grant.trusted), None);
 
         server.put_foreign("seat", Foreign::List, None);
-        waiter.run(&core, Lane::Background, Moment::MAX).await;
+        waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
         assert!(waiter.handed_off(message, core.now()).is_none());
     }
 }

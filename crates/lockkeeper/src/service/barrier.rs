@@ -8,6 +8,8 @@ use tokio::sync::{SetOnce, watch};
 
 use super::Core;
 use super::operation::operate_until;
+use super::outage::Patience;
+use super::traffic::RequestClass;
 use super::wait_queue::WaitQueue;
 use super::watch::Watch;
 use crate::base::clock::Moment;
@@ -188,8 +190,8 @@ impl BarrierHeartbeat {
         let mut operation = self.arrival.clone();
         loop {
             let (seen, sent) = (watch.signal_counts(), core.clock_now());
-            let until = sent.plus(core.settings.unreachable_after);
-            let state = match operate_until(core, Lane::Background, operation.clone(), until).await {
+            let patience = Patience::for_silence(core.settings.unreachable_after, sent);
+            let state = match operate_until(core, Lane::Background, operation.clone(), patience).await {
                 Ok(answer) => answer.reply.participant_state(),
                 Err(error) if error.is_transient() && self.has_limit => continue,
                 Err(error) => return Err(error.into_error("waiting", target)),
@@ -239,9 +241,10 @@ impl BarrierHeartbeat {
             Action::Barrier(BarrierAction::Leave),
             &self.arrival.idempotency_key,
         );
-        let until = core.latest_expiry(self.lease.milliseconds);
-        let request = || operate_until(core, Lane::Background, leave.clone(), until);
-        match core.hold_clean_up.run(core, pending(), request).await {
+        let patience = Patience::until(core.latest_expiry(self.lease.milliseconds));
+        let server = core.server_of(&target.name);
+        let _slot = server.slot(RequestClass::HoldCleanUp, pending()).await;
+        match operate_until(core, Lane::Background, leave.clone(), patience).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
                 // After an unanswered request, this participant may have broken the round itself.

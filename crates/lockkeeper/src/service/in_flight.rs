@@ -5,22 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use tokio::sync::{Notify, Semaphore, SetOnce};
+use tokio::sync::{Notify, SetOnce};
 
-use super::hold::AtomicMoment;
-use super::{Core, OnDrop, lock};
-use crate::base::clock::Moment;
+use super::{OnDrop, lock};
 use crate::base::name::Name;
-use crate::engine::{Answer, Lane, NO_REPLY_AFTER, Release, Released, StepError, Target};
-
-/// With this many releases pending, a direct attempt waits for one of them to end.
-///
-/// Each attempt can add one release. So the backlog stops growing, however fast callers abandon their calls.
-const MAX_PENDING_RELEASES: usize = 4_096;
-
-/// How many requests one [`CleanUpWindow`] has in flight.
-const WINDOW_SIZE: usize = 256;
+use crate::engine::Target;
 
 /// The releases that await their first reply, by name.
 ///
@@ -34,10 +23,6 @@ pub(super) struct InFlightReleases {
     next_serial: AtomicU64,
     /// By name and serial number.
     releases: Mutex<BTreeMap<(Name, u64), Arc<ReleaseEvents>>>,
-    /// Admits the attempts that wait because of [`MAX_PENDING_RELEASES`].
-    room: Notify,
-    /// Since when releases have been pending without any reply.
-    pub(super) silent_since: AtomicMoment,
 }
 
 #[derive(Debug, Default)]
@@ -48,12 +33,10 @@ struct ReleaseEvents {
 
 impl InFlightReleases {
     /// Registers a release until the returned value is dropped.
-    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, now: Moment) -> PendingRelease {
+    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>) -> PendingRelease {
         let (serial, events) = (self.next_serial.fetch_add(1, Ordering::AcqRel), Arc::default());
         lock(&self.releases).insert((target.name.clone(), serial), Arc::clone(&events));
-        if self.count.fetch_add(1, Ordering::AcqRel) == 0 {
-            self.silent_since.set(now);
-        }
+        self.count.fetch_add(1, Ordering::AcqRel);
         PendingRelease {
             all: Arc::clone(self),
             target: Arc::clone(target),
@@ -64,15 +47,6 @@ impl InFlightReleases {
 
     pub(super) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
-    }
-
-    /// Waits until a direct attempt on the target may be sent.
-    pub(super) async fn admit(&self, target: &Target) {
-        let room = self.room.notified();
-        if self.count.load(Ordering::Acquire) >= MAX_PENDING_RELEASES {
-            room.await;
-        }
-        self.settled(target).await;
     }
 
     /// Waits for the releases of the target's name that are pending now.
@@ -111,52 +85,7 @@ impl Drop for PendingRelease {
     fn drop(&mut self) {
         lock(&self.all.releases).remove(&(self.target.name.clone(), self.serial));
         let _ = self.events.ended.set(());
-        match self.all.count.fetch_sub(1, Ordering::AcqRel) {
-            ..MAX_PENDING_RELEASES => {}
-            MAX_PENDING_RELEASES => self.all.room.notify_waiters(),
-            _ => self.all.room.notify_one(),
-        }
-    }
-}
-
-/// Limits the clean-up requests in flight.
-///
-/// Sent all at once, a burst would delay the renewals and acquires on its connection. Its own requests would time out
-/// too, and each retry would lengthen the delay.
-#[derive(Debug)]
-pub(super) struct CleanUpWindow(Semaphore);
-
-impl CleanUpWindow {
-    pub(super) const fn new() -> Self {
-        Self(Semaphore::const_new(WINDOW_SIZE))
-    }
-
-    /// Makes a request when the window has room, or as soon as it is `urgent`.
-    pub(super) async fn run<'a, T>(
-        &self,
-        core: &Core,
-        urgent: impl Future<Output = ()>,
-        request: impl FnOnce() -> BoxFuture<'a, T>,
-    ) -> T {
-        // Unlike `acquire`, this never yields for tokio's budget.
-        let slot = match self.0.try_acquire() {
-            Ok(slot) => Some(slot),
-            Err(_) => tokio::select! {
-                biased;
-                slot = self.0.acquire() => slot.ok(),
-                () = urgent => None,
-            },
-        };
-        let mut request = request();
-        if let Some(reply) = core
-            .timeout_at(core.clock_now().plus(NO_REPLY_AFTER), &mut request)
-            .await
-        {
-            return reply;
-        }
-        // The requests to a silent shard must not keep those to other shards waiting.
-        drop(slot);
-        request.await
+        self.all.count.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -209,19 +138,5 @@ impl TaskCount {
             }
             idle.await;
         }
-    }
-}
-
-impl Core {
-    /// Sends a release, and notes that the server has replied.
-    pub(super) async fn send_release(
-        &self,
-        lane: Lane,
-        step: Release,
-        limit: Duration,
-    ) -> Result<Answer<Released>, StepError> {
-        let answer = self.engine.ask(lane, step, limit).await?;
-        self.releases.silent_since.set(self.clock_now());
-        Ok(answer)
     }
 }

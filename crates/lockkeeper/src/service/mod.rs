@@ -12,11 +12,13 @@ mod holder_lookup;
 pub(crate) mod in_flight;
 pub(crate) mod meters;
 pub(crate) mod operation;
+pub(crate) mod outage;
 pub(crate) mod parking;
 mod processes;
 pub(crate) mod renewal;
 pub(crate) mod retry;
 pub(crate) mod sets;
+mod traffic;
 pub(crate) mod wait_queue;
 pub(crate) mod waiting;
 pub(crate) mod watch;
@@ -31,12 +33,13 @@ use tokio::task::JoinHandle;
 
 use self::executor::Executor;
 use self::holder_lookup::HolderLookup;
-use self::in_flight::{CleanUpWindow, InFlightReleases, TaskCount};
+use self::in_flight::{InFlightReleases, TaskCount};
 use self::meters::Meters;
 use self::parking::ParkedThread;
 use self::processes::{OwnRecord, ProcessCache};
 use self::renewal::Renewal;
 use self::sets::Searches;
+use self::traffic::TrafficTable;
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
@@ -72,11 +75,7 @@ pub(crate) struct Core {
     pub(crate) carried: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
     releases: Arc<InFlightReleases>,
-    /// For the releases of holds. Other processes may be waiting, so abandoned attempts must not delay them.
-    hold_clean_up: CleanUpWindow,
-    attempt_clean_up: CleanUpWindow,
-    /// Retries have their own window, so that those of a silent shard delay no first request.
-    repeated_clean_up: CleanUpWindow,
+    traffic: Arc<TrafficTable>,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
     closed: Arc<SetOnce<()>>,
@@ -203,8 +202,14 @@ impl Core {
         executor: Executor,
         settings: Settings,
     ) -> Arc<Self> {
+        let traffic = Arc::default();
         Arc::new(Self {
-            renewal: Renewal::new(Arc::clone(&engine), Arc::clone(&time), settings.response_limit),
+            renewal: Renewal::new(
+                Arc::clone(&engine),
+                Arc::clone(&time),
+                Arc::clone(&traffic),
+                settings.response_limit,
+            ),
             engine,
             settings,
             executor,
@@ -218,9 +223,7 @@ impl Core {
             carried: Arc::default(),
             time,
             releases: Arc::default(),
-            hold_clean_up: CleanUpWindow::new(),
-            attempt_clean_up: CleanUpWindow::new(),
-            repeated_clean_up: CleanUpWindow::new(),
+            traffic,
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),
             closed: Arc::default(),

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::Core;
+use super::outage::Patience;
 use super::retry::ask_until;
-use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::{Action, Answer, IDEMPOTENCY_TTL, Lane, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
-/// Performs an operation, retrying for up to `unreachable_after`.
+/// Performs an operation, retrying through `unreachable_after` of an outage.
 ///
 /// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped,
 /// it is unknown whether the operation ran.
@@ -24,30 +24,22 @@ pub(crate) async fn operate(
     doing: &'static str,
 ) -> Result<Outcome, Error> {
     core.check(target)?;
-    let answer = operate_within(core, target, action, core.settings.unreachable_after).await;
+    let now = core.now();
+    // A retry must arrive while the server still stores the result.
+    let last_retry = now.plus(Duration::from_millis(IDEMPOTENCY_TTL / 2));
+    let patience = Patience::for_silence(core.settings.unreachable_after, now).at_most(last_retry);
+    let operation = Operation::new(target, action, &core.owners.next());
+    let answer = operate_until(core, Lane::Foreground, operation, patience).await;
     Ok(answer.map_err(|error| error.into_error(doing, target))?.reply)
 }
 
 /// A running operation. It is boxed so that its code is compiled once, not in each crate that awaits it.
 type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, StepError>>;
 
-/// Performs an operation under a new idempotency key, retrying for up to `limit`.
-pub(super) fn operate_within<'a>(
-    core: &'a Core,
-    target: &Arc<Target>,
-    action: Action,
-    limit: Duration,
-) -> OperationFuture<'a> {
-    // A retry must arrive while the server still stores the result.
-    let until = core.now().plus(limit.min(Duration::from_millis(IDEMPOTENCY_TTL / 2)));
-    let operation = Operation::new(target, action, &core.owners.next());
-    operate_until(core, Lane::Foreground, operation, until)
-}
-
-/// Sends an operation, and retries transient failures up to `until`.
-pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, until: Moment) -> OperationFuture<'_> {
+/// Sends an operation, and retries transient failures for as long as the `patience` lasts.
+pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, patience: Patience) -> OperationFuture<'_> {
     Box::pin(async move {
-        let answer = ask_until(core, lane, &operation.target.name, until, || operation.clone()).await;
+        let answer = ask_until(core, lane, &operation.target.name, patience, || operation.clone()).await;
         answer.map_err(|failed| failed.error)
     })
 }
@@ -62,6 +54,6 @@ pub(crate) async fn ask_once<S: TypedStep>(
 ) -> Result<S::Reply, Error> {
     core.check_open()?;
     let limit = core.settings.response_limit;
-    let answer = core.engine.ask(Lane::Foreground, step, limit).await;
+    let answer = core.send::<S>(Lane::Foreground, name, step.into(), limit).await;
     Ok(answer.map_err(|error| error.into_error_of(doing, name, wanted))?.reply)
 }

@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use tokio::sync::Notify;
 
 use super::hold::{AtomicMoment, Hold};
+use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::Moment;
 use crate::base::random::HashMap;
@@ -32,6 +33,7 @@ type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
 pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
     time: Arc<dyn Timebase>,
+    traffic: Arc<TrafficTable>,
     response_limit: Duration,
     /// The holds in order of their due time; see [`key_of`].
     holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
@@ -44,11 +46,17 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    pub(super) fn new(engine: Arc<dyn Engine>, time: Arc<dyn Timebase>, response_limit: Duration) -> Arc<Self> {
+    pub(super) fn new(
+        engine: Arc<dyn Engine>,
+        time: Arc<dyn Timebase>,
+        traffic: Arc<TrafficTable>,
+        response_limit: Duration,
+    ) -> Arc<Self> {
         Arc::new(Self {
             can_fail_over: engine.failovers().is_some(),
             engine,
             time,
+            traffic,
             response_limit,
             holds: Mutex::default(),
             failovers: AtomicU64::new(0),
@@ -247,6 +255,10 @@ impl Renewal {
         let limit = left.min(self.response_limit);
         let answer = self.engine.ask(Lane::Background, steps(&batch, now), limit).await;
         let now = self.clock_now();
+        if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
+            // The holds of one group are on one server.
+            self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);
+        }
         if self.failovers.load(Ordering::Acquire) == failovers {
             self.apply(&batch, answer, now);
         } else {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
-use super::operation::operate_within;
-use super::retry::is_outage;
+use super::operation::operate_until;
+use super::outage::Patience;
 use super::waiting::{confirmation, recheck_after};
 use crate::base::clock::Moment;
-use crate::engine::{Action, Answer, Busy, Outcome, Subscription, Target, Topic};
+use crate::engine::{Action, Answer, Busy, Lane, Operation, Outcome, Subscription, Target, Topic};
 use crate::error::Error;
 
 /// The wait of one caller for a latch, a barrier or a new leader.
@@ -82,27 +82,31 @@ impl Watch {
     /// Queries the server within the remaining time.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if too little time was left for a reply; otherwise the errors of an operation.
+    /// [`Error::TimedOut`] if the time ran out while the server was only slow; otherwise the errors of an operation.
     pub(crate) async fn query(&self, action: Action) -> Result<Answer<Outcome>, Error> {
         let (core, sent) = (&self.core, self.core.clock_now());
         core.check(&self.target)?;
-        let limit = match self.deadline.since(sent) {
-            // A caller with a limit of zero still waits for one reply.
-            Duration::ZERO => core.settings.response_limit,
-            left => left.min(core.settings.unreachable_after),
+        // A caller with a limit of zero still waits for one reply.
+        let is_try = self.deadline <= self.started;
+        let patience = if is_try {
+            Patience::until(sent.plus(core.settings.response_limit))
+        } else {
+            Patience::for_silence(core.settings.unreachable_after, sent).at_most(self.deadline)
         };
+        let query = Operation::new(&self.target, action, &core.owners.next());
         let result = tokio::select! {
             biased;
-            result = operate_within(core, &self.target, action, limit) => result,
+            result = operate_until(core, Lane::Foreground, query, patience) => result,
             () = core.closes() => return Err(Error::Closed),
         };
-        match result {
-            Ok(answer) => Ok(answer),
-            Err(error) if is_outage(&core.settings, &error, core.clock_now().since(sent).min(limit)) => {
-                Err(error.into_error("waiting", &self.target))
+        result.map_err(|error| {
+            let name = &self.target.name;
+            let end = patience.after_answer(core.last_answer(&core.server_of(name))).end();
+            match core.outage(name, Some(&error), self.started) {
+                None if end == self.deadline => self.timed_out(),
+                outage => outage.unwrap_or(error).into_error("waiting", &self.target),
             }
-            Err(_) => Err(self.timed_out()),
-        }
+        })
     }
 
     /// Waits until the next query is due: at a signal after `seen`, or when the state in `busy` may have expired.

@@ -98,7 +98,10 @@ async fn every_try_on_a_free_name_succeeds_and_delays_no_release(family: Family)
     let (tries, ()) = tokio::join!(join_all(tries), stays_held(&unrelated, secs(20)));
     let guards = Vec::from_iter(tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
     assert_eq!(guards.len(), BURST);
-    assert!(unlocked == Ok(Unlocked::Freed) && took < SHORT_QUEUE, "{unlocked:?}, {took:?}");
+    assert!(
+        unlocked == Ok(Unlocked::Freed) && took < SHORT_QUEUE,
+        "{unlocked:?}, {took:?}"
+    );
     // The clean-up is a burst too.
     drop(guards);
     stays_held(&unrelated, secs(20)).await;
@@ -175,7 +178,12 @@ async fn callers_that_are_not_polled_block_no_other() {
 #[test(paused)]
 async fn a_try_is_repeated_while_the_server_answers_others() {
     let client = Bed::new(Layout::Redisson).client();
-    let _renewed = client.mutex("other").lease(Lease::renewed(secs(3))).lock().await.unwrap();
+    let _renewed = client
+        .mutex("other")
+        .lease(Lease::renewed(secs(3)))
+        .lock()
+        .await
+        .unwrap();
     client.link.on(acquires("a")).times(1).black_hole();
     client.mutex("a").try_lock().await.unwrap();
     client.link.on(acquires("b")).black_hole();

@@ -1,5 +1,7 @@
 //! Counts the outcomes of one step on the nodes.
 
+use std::time::Duration;
+
 use super::Quorum;
 use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, no_reply};
 use crate::error::{Effect, NodeOutcome, Refusal};
@@ -7,6 +9,8 @@ use crate::error::{Effect, NodeOutcome, Refusal};
 pub(super) struct NodeTally<'a> {
     quorum: &'a Quorum,
     outcomes: Vec<NodeOutcome>,
+    /// How long each node was silent whose request timed out.
+    silences: Vec<(usize, Duration)>,
     /// Whether the step may have run on any node.
     effect: Effect,
     /// The first report of a key of another kind.
@@ -18,6 +22,7 @@ impl<'a> NodeTally<'a> {
         Self {
             quorum,
             outcomes: vec![NodeOutcome::Pending; quorum.nodes.len()],
+            silences: Vec::new(),
             effect: Effect::None,
             wrong_kind: None,
         }
@@ -43,11 +48,12 @@ impl<'a> NodeTally<'a> {
         if error.effect == Effect::Possible {
             self.effect = Effect::Possible;
         }
+        self.silences.extend(error.silence().map(|silence| (node, silence)));
         self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("answer", *silence)),
-            Cause::Late | Cause::Revoked | Cause::Backlog => NodeOutcome::Unreachable("too slow".to_owned()),
+            Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) => {
@@ -77,15 +83,29 @@ impl<'a> NodeTally<'a> {
         self.count(&NodeOutcome::NotThere) >= self.quorum.majority
     }
 
+    /// The longest silence, if the nodes that are only silent could still have completed a majority.
+    fn decisive_silence(&self) -> Option<Duration> {
+        let (mut possible, mut longest) = (0, None);
+        for (node, outcome) in self.outcomes.iter().enumerate() {
+            let timed_out = self.silences.iter().find(|(silent, _)| *silent == node);
+            let silence = timed_out.map(|(_, silence)| *silence);
+            let silence = silence.or((*outcome == NodeOutcome::Pending).then_some(Duration::ZERO));
+            let has_replied = matches!(outcome, NodeOutcome::Done | NodeOutcome::Busy | NodeOutcome::NotThere);
+            possible += usize::from(has_replied || silence.is_some());
+            longest = longest.max(silence);
+        }
+        longest.filter(|_| possible >= self.quorum.majority)
+    }
+
     /// The error for a step without a majority. If keys of another kind rule out any majority, that is the cause.
     pub(super) fn no_quorum(self) -> StepError {
-        let (needed, effect) = (self.quorum.majority, self.effect);
+        let (needed, effect, silence) = (self.quorum.majority, self.effect, self.decisive_silence());
         let is_usable = |outcome: &&_| !matches!(outcome, NodeOutcome::WrongKind(_));
         let usable = self.outcomes.iter().filter(is_usable).count();
         let names = self.quorum.nodes.iter().map(|node| node.name.clone());
         let nodes = names.zip(self.outcomes).collect();
         let specific = self.wrong_kind.filter(|_| usable < needed);
-        let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes }));
+        let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes, silence }));
         StepError { cause, effect }
     }
 

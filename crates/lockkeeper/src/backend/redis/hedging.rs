@@ -8,6 +8,9 @@
 //!    so again after pauses that double.
 //! 3. The first reply to any of these requests is the result.
 //!
+//! A single lost packet can also stall an attempt to connect for longer than a lease. So after each hedge delay without
+//! a connection, the step asks for another attempt.
+//!
 //! A repeat is harmless, because each request carries an owner id or an idempotency key.
 
 use std::ops::Deref;
@@ -25,11 +28,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::connection::batching::BatchCandidate;
-use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection, Urgency};
+use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
 use super::{inspect, renewal, steps};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
 };
+
+/// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
 type HedgeResult = Result<Answer, StepError>;
 
@@ -47,7 +53,7 @@ pub(super) async fn perform(
         until: Instant::now() + limit,
     };
     let delay = hedge.delay(limit);
-    let connection = hedge.first_connection().await?;
+    let connection = hedge.first_connection(delay).await?;
     let (id, shared, sent) = (connection.id, connection.shared(), Instant::now());
     let replies = || shared.as_ref().map(|connection| connection.replies());
     let mut first = pin!(hedge.request(connection));
@@ -66,7 +72,7 @@ pub(super) async fn perform(
         }
     }
     // Measured up to the limit rather than now, because a busy client notices the timeout late.
-    let silence = reconnecting.server.silence(hedge.until - sent);
+    let silence = hedge.until - sent;
     Err(StepError::possible(Cause::no_reply(
         "answer",
         reconnecting.server.config.server(),
@@ -152,7 +158,7 @@ impl<'a> HedgedStep<'a> {
         stream::unfold((silent_id, Duration::ZERO), move |(last_id, pause)| async move {
             sleep(pause).await;
             loop {
-                match self.connection_instead_of(last_id).await {
+                match self.connection_instead_of(last_id, delay).await {
                     Some(connection) => {
                         let next = (connection.id, delay.max(pause * 2));
                         return Some((connection, next));
@@ -163,30 +169,49 @@ impl<'a> HedgedStep<'a> {
         })
     }
 
-    async fn first_connection(&self) -> Result<StepConnection<'a>, StepError> {
+    async fn first_connection(&self, delay: Duration) -> Result<StepConnection<'a>, StepError> {
         if let Some((pool, slots)) = self.confirming {
             return Ok(StepConnection::Pooled(Box::new(
                 pool.checkout(slots, self.until).boxed().await?,
             )));
         }
-        let connection = self.reconnecting.connection_with(self.urgency(), self.until).await?;
+        let connection = match self.reconnecting.current() {
+            Some(connection) => connection,
+            None => self.connect(None, delay).boxed().await?,
+        };
         Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 
     /// Returns a new connection, or `None` if connecting failed or the silent one replied to a ping.
-    async fn connection_instead_of(&self, silent_id: u64) -> Option<StepConnection<'a>> {
+    async fn connection_instead_of(&self, silent_id: u64, delay: Duration) -> Option<StepConnection<'a>> {
         if let Some((pool, _)) = self.confirming {
             return Some(StepConnection::Pooled(Box::new(pool.checkout_new().await.ok()?)));
         }
-        let reconnect = self.reconnecting.reconnect(Some(silent_id), self.urgency(), self.until);
+        let reconnect = self.connect(Some(silent_id), delay);
         let connection = reconnect.await.ok().filter(|connection| connection.id != silent_id)?;
         Some(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 
-    const fn urgency(&self) -> Urgency {
-        match self.step {
-            Step::Renew(_) => Urgency::Renewal,
-            _ => Urgency::Ordinary,
+    /// Waits for a shared connection, and asks for another attempt to connect after each `delay`.
+    async fn connect(&self, silent_id: Option<u64>, delay: Duration) -> Result<Arc<Connection>, StepError> {
+        let (began, delay) = (Instant::now(), delay.min(NO_REPLY_AFTER));
+        let pace = ConnectPace {
+            // The attempt from the previous round is a little younger than the delay.
+            stalled_after: delay * 3 / 4,
+            // Only a renewal shortens the backoff, so that a flood of short calls causes no flood of connections.
+            max_pause: match self.step {
+                Step::Renew(_) => delay,
+                _ => Duration::MAX,
+            },
+            until: self.until,
+        };
+        loop {
+            let connecting = self.reconnecting.reconnect(silent_id, pace);
+            match timeout_at(self.until.min(Instant::now() + delay), connecting).await {
+                Ok(result) => return result,
+                Err(_) if Instant::now() >= self.until => return Err(self.reconnecting.timed_out(self.until - began)),
+                Err(_) => {}
+            }
         }
     }
 }

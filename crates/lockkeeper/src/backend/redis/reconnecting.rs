@@ -1,91 +1,70 @@
 //! A shared connection that is opened on demand and replaced when it fails.
 
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared, select_all};
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::Connection;
 use super::server::Server;
 use crate::base::backoff::Backoff;
-use crate::base::task::run_on;
+use crate::base::task::spawn;
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
-
-/// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
-pub(super) const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
 
 /// A connection that reconnects, driven by one runtime.
 ///
-/// Callers that find no connection share one attempt to connect. The pauses between attempts grow during an outage,
-/// but an [urgent](Urgency::Renewal) caller cuts them short.
-///
-/// A silent connection may be dead, or its server may be slow. To find out, the client pings it while it opens another
-/// connection, and keeps the one that replies first.
+/// Callers that find no connection share one attempt to connect, and the pauses between attempts grow during an outage.
+/// It is [`hedging`](super::hedging) that decides when a connection or an attempt has been silent for too long.
 pub(super) struct ReconnectingConnection {
     pub(super) server: Arc<Server>,
     pub(super) runtime: Handle,
     state: RwLock<ReconnectState>,
+    /// Changes at the end of each attempt and after a failover. It has the error of the last attempt, if that failed.
+    last_error: watch::Sender<Option<StepError>>,
 }
 
 struct ReconnectState {
     connection: Option<Arc<Connection>>,
-    attempt: Option<ConnectAttempt>,
+    /// The start of the latest attempt, while its task runs.
+    attempt: Weak<Instant>,
+    /// Alive while a task pings the connection after an abandoned request.
+    probe: Weak<()>,
     backoff: Backoff,
-    /// When the last attempt failed, the pause before the next one, and the error.
-    failed: Option<(Instant, Duration, StepError)>,
+    /// When the last attempt began or failed, and the pause before the next one.
+    pause: Option<(Instant, Duration)>,
 }
 
 impl ReconnectState {
     fn open_connection(&self) -> Option<Arc<Connection>> {
         self.connection.clone().filter(|connection| !connection.is_closed())
     }
-
-    fn running_attempt(&self) -> Option<&ConnectAttempt> {
-        self.attempt.as_ref().filter(|attempt| attempt.result.peek().is_none())
-    }
 }
 
-/// An attempt to connect. It runs in its own task, so a caller that times out does not cancel it for the others.
-#[derive(Clone)]
-struct ConnectAttempt {
-    result: Shared<BoxFuture<'static, ConnectResult>>,
-    /// Notified when a caller waits for the result.
-    awaited: Arc<Notify>,
-    begin: Instant,
-    /// This long after `begin`, another attempt may start in parallel, with twice the delay.
-    hedge_delay: Duration,
+/// How soon a caller needs another attempt to connect.
+#[derive(Clone, Copy)]
+pub(super) struct ConnectPace {
+    /// The age at which a running attempt no longer keeps the caller from starting another.
+    pub(super) stalled_after: Duration,
+    /// The longest backoff that the caller accepts.
+    pub(super) max_pause: Duration,
+    /// The caller's time limit. If the backoff lasts longer, the caller gets the last error at once.
+    pub(super) until: Instant,
 }
 
-/// How long a caller can wait for the next attempt to connect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Urgency {
-    /// The caller accepts any pause, so that a flood of short calls causes no flood of connections.
-    Ordinary,
-    /// A hold is lost without a connection, so several new attempts must fit into the caller's time limit.
-    Renewal,
-}
-
-impl Urgency {
-    /// Shortens a pause between two attempts as far as a caller with the time limit `until` needs.
-    fn shorten(self, pause: Duration, until: Instant) -> Duration {
-        match self {
-            Self::Ordinary => pause,
-            Self::Renewal => pause.min(((until - Instant::now()) / 4).max(MIN_HEDGE_DELAY)),
+impl ConnectPace {
+    const fn unhurried(until: Instant) -> Self {
+        Self {
+            stalled_after: Duration::MAX,
+            max_pause: Duration::MAX,
+            until,
         }
     }
-}
-
-/// What a caller that needs a connection gets.
-enum Connecting {
-    Done(ConnectResult),
-    Running(ConnectAttempt),
 }
 
 impl ReconnectingConnection {
@@ -95,10 +74,12 @@ impl ReconnectingConnection {
             runtime,
             state: RwLock::new(ReconnectState {
                 connection: None,
-                attempt: None,
+                attempt: Weak::new(),
+                probe: Weak::new(),
                 backoff: Backoff::reconnecting(),
-                failed: None,
+                pause: None,
             }),
+            last_error: watch::Sender::new(None),
         })
     }
 
@@ -110,17 +91,19 @@ impl ReconnectingConnection {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
-    pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> ConnectResult {
-        self.connection_with(Urgency::Ordinary, until).await
+    /// The open connection, if there is one.
+    pub(super) fn current(&self) -> Option<Arc<Connection>> {
+        self.read().open_connection()
     }
 
-    /// Like [`connection`](Self::connection), for a caller that may be urgent.
-    pub(super) async fn connection_with(self: &Arc<Self>, urgency: Urgency, until: Instant) -> ConnectResult {
-        if let Some(connection) = self.read().open_connection() {
+    /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
+    pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> ConnectResult {
+        if let Some(connection) = self.current() {
             return Ok(connection);
         }
-        self.reconnect(None, urgency, until).await
+        let began = Instant::now();
+        let connecting = timeout_at(until, self.reconnect(None, ConnectPace::unhurried(until)));
+        connecting.await.map_err(|_| self.timed_out(until - began))?
     }
 
     /// Like [`connection`](Self::connection), but probes the connection if the caller's request gets no reply.
@@ -128,140 +111,127 @@ impl ReconnectingConnection {
         Ok(Checkout::new(self, self.connection(until).await?))
     }
 
-    /// Waits for a new connection. Returns the connection with the id `silent` instead if that replies first.
+    /// The error of a caller that has `waited` for a connection. That of the last attempt says more than a timeout.
+    pub(super) fn timed_out(&self, waited: Duration) -> StepError {
+        let no_reply = || StepError::none(Cause::no_reply("connection", self.server.config.server(), waited));
+        self.last_error.borrow().clone().unwrap_or_else(no_reply)
+    }
+
+    /// Waits for the next attempt that ends, and starts one if necessary. Dropping the future cancels no attempt.
+    ///
+    /// Returns the connection with the id `silent` only if it replies to a ping before a new one is open.
     pub(super) fn reconnect(
         self: &Arc<Self>,
-        silent: Option<u64>,
-        urgency: Urgency,
-        until: Instant,
+        mut silent: Option<u64>,
+        pace: ConnectPace,
     ) -> BoxFuture<'_, ConnectResult> {
         Box::pin(async move {
-            let began = Instant::now();
-            let mut results = Vec::new();
-            // A single lost packet can stall an attempt for longer than a lease, so attempts may overlap.
-            while results.is_empty() || Instant::now() < until {
-                let attempt = match self.start_connecting(silent, urgency, until) {
-                    Connecting::Done(result) => return result,
-                    Connecting::Running(attempt) => attempt,
-                };
-                attempt.awaited.notify_one();
-                results.push(attempt.result);
-                let next_attempt = until.min(attempt.begin + urgency.shorten(attempt.hedge_delay, until));
-                if let Ok((result, ..)) = timeout_at(next_attempt, select_all(&mut results)).await {
-                    return result;
+            let mut last_error = self.last_error.subscribe();
+            loop {
+                if let Some(connection) = self.current().filter(|connection| Some(connection.id) != silent) {
+                    return Ok(connection);
                 }
+                match self.start_connecting(silent, pace) {
+                    None => drop(last_error.changed().await),
+                    Some(due) if due > pace.until && last_error.borrow().is_some() => {
+                        return Err(self.timed_out(Duration::ZERO));
+                    }
+                    Some(due) if timeout_at(due, last_error.changed()).await.is_err() => continue,
+                    Some(_) => {}
+                }
+                last_error.borrow().clone().map_or(Ok(()), Err)?;
+                silent = None;
             }
-            // The error of the last attempt is more useful than a timeout.
-            Err(match &self.read().failed {
-                Some((.., error)) => error.clone(),
-                None => StepError::none(Cause::no_reply(
-                    "connection",
-                    self.server.config.server(),
-                    self.server.silence(began.elapsed()),
-                )),
-            })
         })
     }
 
     /// Whether there is neither an open connection nor a running attempt.
     pub(super) fn is_down(&self) -> bool {
         let state = self.read();
-        state.open_connection().is_none() && state.running_attempt().is_none()
+        state.open_connection().is_none() && state.attempt.strong_count() == 0
     }
 
     /// Drops the connection to the old master after a failover, and forgets its errors.
     pub(super) fn reset(&self) {
         let mut state = self.write();
-        state.connection = state.open_connection();
-        state.failed = None;
+        (state.connection, state.pause) = (state.open_connection(), None);
         state.backoff.reset();
+        self.last_error.send_replace(None);
     }
 
-    /// Returns the current connection unless it is the silent one. Otherwise joins or starts an attempt.
-    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: Urgency, until: Instant) -> Connecting {
-        let mut state = self.write();
+    /// Starts an attempt unless one is running, or has just succeeded. If the backoff forbids that, returns its end.
+    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, pace: ConnectPace) -> Option<Instant> {
+        let (mut state, now) = (self.write(), Instant::now());
         state.connection = state.open_connection();
-        let silent = match state.connection.clone() {
-            Some(connection) if silent != Some(connection.id) => return Connecting::Done(Ok(connection)),
-            silent => silent,
-        };
-        let now = Instant::now();
-        let begin = match &state.failed {
-            Some((at, pause, _)) => now.max(*at + urgency.shorten(*pause, until)),
-            None => now,
-        };
-        let hedge_delay = match state.running_attempt() {
-            Some(stalled) if now >= stalled.begin + stalled.hedge_delay => stalled.hedge_delay * 2,
-            // It still waits for the end of a backoff that is too long for this caller.
-            Some(distant) if distant.begin > begin + MIN_HEDGE_DELAY && urgency == Urgency::Renewal => {
-                distant.hedge_delay
-            }
-            Some(slow) if now >= slow.begin + urgency.shorten(slow.hedge_delay, until) => slow.hedge_delay,
-            Some(attempt) => return Connecting::Running(attempt.clone()),
-            // Another attempt must still fit into the caller's time limit.
-            None => ((until - now) / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
-        };
-        if let Some((.., error)) = state.failed.as_ref().filter(|_| begin > until) {
-            return Connecting::Done(Err(error.clone()));
+        let (current, running) = (state.connection.clone(), state.attempt.upgrade());
+        let is_replaced = current.as_ref().is_some_and(|current| Some(current.id) != silent);
+        if is_replaced || running.as_ref().is_some_and(|began| now - **began < pace.stalled_after) {
+            return None;
         }
-        let awaited = Arc::new(Notify::new());
-        let (this, server, notify) = (Arc::downgrade(self), Arc::clone(&self.server), Arc::clone(&awaited));
-        let task = run_on(&self.runtime, async move {
-            let result = match silent {
-                Some(silent) => probe_or_replace(silent, begin, &notify).await,
-                None => open_at(&server, begin).await,
+        let due = state.pause.map(|(since, pause)| since + pause.min(pace.max_pause));
+        if due.is_some_and(|due| due > now) {
+            return due.filter(|_| running.is_none());
+        }
+        let began = Arc::new(now);
+        (state.attempt, state.pause) = (Arc::downgrade(&began), Some((now, state.backoff.next())));
+        let (this, server) = (Arc::downgrade(self), Arc::clone(&self.server));
+        // The attempt has its own task, so a caller that times out does not cancel it for the others.
+        spawn(&self.runtime, async move {
+            let result = match current {
+                Some(silent) => ping_or_replace(silent).await,
+                None => open(&server).await,
             };
             if let Some(this) = this.upgrade() {
-                this.finish_attempt(&notify, &result);
+                this.finish_attempt(began, result);
             }
-            result
         });
-        let cancelled = |_| StepError::not_sent("the runtime of the connection has shut down");
-        let result = async move { task.await.map_err(cancelled)? }.boxed().shared();
-        let attempt = ConnectAttempt {
-            result,
-            awaited,
-            begin,
-            hedge_delay,
-        };
-        Connecting::Running(state.attempt.insert(attempt).clone())
+        None
     }
 
-    /// Stores the result of the attempt that `awaited` belongs to.
-    fn finish_attempt(&self, awaited: &Arc<Notify>, result: &ConnectResult) {
+    fn finish_attempt(&self, began: Arc<Instant>, result: ConnectResult) {
         let mut state = self.write();
-        // A newer attempt may be running.
-        state.attempt.take_if(|attempt| Arc::ptr_eq(&attempt.awaited, awaited));
-        match result {
+        drop(began);
+        match &result {
             Ok(connection) => {
-                state.connection = Some(Arc::clone(connection));
+                (state.connection, state.pause) = (Some(Arc::clone(connection)), None);
                 state.backoff.reset();
-                state.failed = None;
             }
-            Err(error) => state.failed = Some((Instant::now(), state.backoff.next(), error.clone())),
+            Err(_) => state.pause = state.pause.map(|(_, pause)| (Instant::now(), pause)),
         }
+        self.last_error.send_replace(result.err());
+    }
+
+    /// Pings a connection in the background, and starts to replace it if it stays silent.
+    fn probe(self: &Arc<Self>, connection: &Arc<Connection>) {
+        let mut state = self.write();
+        if state.probe.strong_count() > 0 {
+            return;
+        }
+        let (running, this, connection) = (Arc::new(()), Arc::downgrade(self), Arc::clone(connection));
+        state.probe = Arc::downgrade(&running);
+        spawn(&self.runtime, async move {
+            let (_running, replies) = (running, connection.replies());
+            drop(timeout(NO_REPLY_AFTER, connection.ping()).await);
+            if let Some(this) = this.upgrade().filter(|_| connection.replies() == replies) {
+                // If the backoff allows no attempt now, the next unanswered request starts one.
+                this.start_connecting(Some(connection.id), ConnectPace::unhurried(Instant::now()));
+            }
+        });
     }
 }
 
-/// Opens a connection at `begin`, or earlier after a failover.
-async fn open_at(server: &Arc<Server>, begin: Instant) -> ConnectResult {
-    let _ = timeout_at(begin, server.next_failover()).await;
+async fn open(server: &Arc<Server>) -> ConnectResult {
     let result = Connection::open(server).await.map(Arc::new);
     result.inspect_err(|error| tracing::debug!(server = %server.config.server(), ?error, "no connection"))
 }
 
-/// Returns the silent connection or a new one, whichever replies first.
-async fn probe_or_replace(silent: Arc<Connection>, begin: Instant, awaited: &Notify) -> ConnectResult {
+/// Returns the silent connection or a new one, whichever replies first. So a slow server keeps its connection.
+async fn ping_or_replace(silent: Arc<Connection>) -> ConnectResult {
     let replies = silent.replies();
-    let replacement = async {
-        // The ping gets a head start, unless a caller is already waiting.
-        let _ = timeout(NO_REPLY_AFTER, awaited.notified()).await;
-        open_at(&silent.server, begin).await
-    };
     let opened = tokio::select! {
         biased;
         () = silent.ping() => return Ok(silent),
-        opened = replacement => opened,
+        opened = open(&silent.server) => opened,
     };
     if silent.replies() != replies {
         // The connection is alive, and the reply to the ping is queued behind others.
@@ -307,9 +277,7 @@ impl Deref for Checkout<'_> {
 impl Drop for Checkout<'_> {
     fn drop(&mut self) {
         if self.replies == Some(self.connection.replies()) && !self.is_closed() {
-            // If the backoff allows no attempt by then, the next unanswered request starts one.
-            let until = Instant::now() + NO_REPLY_AFTER * 4;
-            self.owner.start_connecting(Some(self.id), Urgency::Ordinary, until);
+            self.owner.probe(&self.connection);
         }
     }
 }

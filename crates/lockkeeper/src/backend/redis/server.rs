@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,8 +23,6 @@ pub(super) struct Server {
     pub(super) unanswered_probe: Mutex<Option<Instant>>,
     locator: Locator,
     round_trips: AtomicU64,
-    /// When the oldest unanswered request was sent, in nanoseconds. Any reply resets it to 0.
-    silent_since: AtomicU64,
     /// Counts the errors that showed the server to be a replica.
     demotions: AtomicU64,
 }
@@ -49,7 +46,6 @@ impl Server {
             unanswered_probe: Mutex::default(),
             locator,
             round_trips: AtomicU64::new(0),
-            silent_since: AtomicU64::new(0),
             demotions: AtomicU64::new(0),
         }
     }
@@ -75,14 +71,6 @@ impl Server {
         Some(self.sentinels()?.failovers.subscribe())
     }
 
-    /// Waits for the next failover.
-    pub(super) async fn next_failover(&self) {
-        let failover = async { self.failovers()?.changed().await.ok() };
-        if failover.await.is_none() {
-            std::future::pending::<()>().await;
-        }
-    }
-
     pub(super) fn now(&self) -> Moment {
         Moment::of(&*self.clock)
     }
@@ -94,24 +82,6 @@ impl Server {
 
     pub(super) fn demotions(&self) -> u64 {
         self.demotions.load(Ordering::Acquire)
-    }
-
-    pub(super) fn note_reply(&self) {
-        if self.silent_since.load(Ordering::Relaxed) != 0 {
-            self.silent_since.store(0, Ordering::Relaxed);
-        }
-    }
-
-    /// Records an unanswered request, and returns how long the server has not replied to any caller.
-    pub(super) fn silence(&self, unanswered_for: Duration) -> Duration {
-        let now = self.now().as_nanos();
-        let unanswered_for = u64::try_from(unanswered_for.as_nanos()).unwrap_or(u64::MAX);
-        let sent = now.saturating_sub(unanswered_for).max(1);
-        let known = self
-            .silent_since
-            .compare_exchange(0, sent, Ordering::Relaxed, Ordering::Relaxed);
-        let since = known.map_or_else(|earlier| earlier.min(sent), |_| sent);
-        Duration::from_nanos(now.saturating_sub(since))
     }
 
     pub(super) fn count_request(&self) {

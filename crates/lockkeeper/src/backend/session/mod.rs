@@ -93,8 +93,8 @@ pub(crate) struct SessionEngine {
     closed: SetOnce<()>,
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
-    /// How many commits of contenders and of watched names were answered.
-    commits: AtomicU64,
+    /// For [`Engine::last_reply`], in nanoseconds. Heartbeats do not count, because they store nothing under a name.
+    last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
@@ -128,7 +128,7 @@ impl SessionEngine {
             session_lost: Notify::new(),
             closed: SetOnce::new(),
             has_stored: AtomicBool::new(false),
-            commits: AtomicU64::new(0),
+            last_reply: AtomicU64::new(0),
             contenders: Mutex::default(),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
@@ -142,6 +142,10 @@ impl SessionEngine {
 
     fn now(&self) -> Moment {
         Moment::of(&*self.clock)
+    }
+
+    fn note_reply(&self) {
+        self.last_reply.fetch_max(self.now().as_nanos(), Ordering::Relaxed);
     }
 
     /// Starts work on the keeper's thread. Dropping the future does not cancel it.
@@ -179,7 +183,7 @@ impl SessionEngine {
     }
 
     async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
-        let request = step.requests.sending(self.now());
+        let request = step.requests.acquiring(self.now(), u64::MAX)?;
         let (sender, reply) = oneshot::channel();
         let start = || {
             let (sender, steps) = mpsc::unbounded_channel();
@@ -199,19 +203,6 @@ impl SessionEngine {
             Err(_) => {}
         }
         result
-    }
-
-    /// Thousands of callers can arrive at once, and the last must not take their backlog for an outage.
-    async fn acquire_within(&self, step: Acquire, limit: Duration) -> Result<Acquired, StepError> {
-        let commits = self.commits.load(Ordering::Relaxed);
-        match self.within(limit, self.acquire(step).boxed()).await {
-            Err(error)
-                if matches!(error.cause, Cause::NoReply(..)) && self.commits.load(Ordering::Relaxed) > commits =>
-            {
-                Err(StepError::possible(Cause::Backlog))
-            }
-            result => result,
-        }
     }
 
     async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
@@ -240,7 +231,7 @@ impl SessionEngine {
                 let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
                 return Ok(Reply::Renewed(join_all(replies).await));
             }
-            Step::Acquire(step) => return self.acquire_within(step, limit).await.map(Reply::Acquired),
+            Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
             Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }
@@ -253,7 +244,12 @@ impl SessionEngine {
             }
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
-        self.within(limit, reply).await
+        let reply = self.within(limit, reply).await?;
+        // A contender notes its own replies, because it answers some steps without one.
+        if !matches!(reply, Reply::Acquired(_) | Reply::Released(_)) {
+            self.note_reply();
+        }
+        Ok(reply)
     }
 
     /// Signals each change of the channel's name, until the task is aborted.
@@ -267,7 +263,7 @@ impl SessionEngine {
                 let mut read = NameChange::of(&name);
                 read.may_lag = true;
                 let seen = session.commit_one(read).await?;
-                this.commits.fetch_add(1, Ordering::Relaxed);
+                this.note_reply();
                 // Subscribers read after this signal, and see no older state. The watch covers every later change.
                 channel.set_live(true);
                 channel.signal();
@@ -371,6 +367,10 @@ impl Engine for SessionEngine {
             hands_off_remotely: false,
             renewal_group: 0,
         }
+    }
+
+    fn last_reply(&self) -> Option<Moment> {
+        Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)))
     }
 
     fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {

@@ -117,6 +117,7 @@ impl Contender {
         }
         let merged = self.engine.commit_merged(&self.session, change.clone(), free).await;
         let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(change, error))?;
+        self.engine.note_reply();
         self.note_entries(&snapshots[0]);
         Ok((is_applied, snapshots))
     }
@@ -128,7 +129,10 @@ impl Contender {
             let mut change = NameChange::of(&self.step.target.name);
             change.remove.clone_from(&self.entries);
             match self.engine.commit_merged(&self.session, change, 0).await {
-                Ok((true, _)) => self.entries.clear(),
+                Ok((true, _)) => {
+                    self.engine.note_reply();
+                    self.entries.clear();
+                }
                 Err(error) if error.effect == Effect::Possible => return Err(error),
                 // Another change may be the reason.
                 _ => {}

@@ -14,10 +14,9 @@ pub(crate) use self::member::SetMember;
 pub(super) use self::search::Searches;
 use super::Core;
 use super::attempt::{Budget, Request};
-use super::retry::is_long_silence;
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::engine::NO_REPLY_AFTER;
 use crate::error::Error;
 
 type GuardResult = Result<Arc<GuardInner>, Error>;
@@ -79,15 +78,14 @@ impl<'a> TimeLimit<'a> {
 
     /// Makes one attempt, and waits for its reply up to the deadline.
     async fn try_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
-        let (left, settings) = (self.left(), &queue.core.settings);
+        let started = queue.core.clock_now();
         let attempt = acquire_within(queue, request, Budget::Try);
         match self.core.timeout_at(self.deadline, attempt).await {
             Some(result) => result,
-            None if is_long_silence(settings, left) => {
-                let cause = Cause::no_reply("answer", &settings.servers, left);
-                Err(StepError::possible(cause).into_error("acquiring", &queue.target))
-            }
-            None => Err(self.timed_out(queue)),
+            None => Err(match queue.core.outage(&queue.target.name, None, started) {
+                Some(error) => error.into_error("acquiring", &queue.target),
+                None => self.timed_out(queue),
+            }),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::engine::{Acquire, Cause, Lane, StepError};
 use crate::error::{Effect, Error, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
-use crate::service::retry::FailureStreak;
+use crate::service::outage::{FailureStreak, Patience};
 
 impl GuardInner {
     /// Turns a write guard into a read guard of the queue `to`. The write hold ends even if the request fails.
@@ -134,7 +134,10 @@ impl<'a> Conversion<'a> {
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         // An upgrade must not overtake the release of another reader of this process.
         core.timeout_at(until, core.releases.settled(&self.to.target)).await;
-        self.attempt.run(core, Lane::Foreground, until).await
+        let server = core.server_of(&self.to.target.name);
+        self.attempt
+            .run(core, &server, Lane::Foreground, Patience::until(until))
+            .await
     }
 
     /// Returns the new guard, unless the grant has already expired.

@@ -17,9 +17,10 @@ use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{Lane, MAX_YIELD_US, Notice, Seen, Starving, Subscription, Topic};
+use crate::engine::{MAX_YIELD_US, Notice, Seen, Starving, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
+use crate::service::traffic::RequestClass;
 use crate::service::waiting::confirmation;
 use crate::service::{OnDrop, lock};
 
@@ -64,7 +65,8 @@ impl Dispatcher {
                 self.granted(grant, now);
                 continue;
             }
-            match queue.update_at(now, |state| state.next(&queue.core.settings, now)) {
+            let answered = queue.core.last_answer(&queue.core.server_of(&queue.target.name));
+            match queue.update_at(now, |state| state.next(&queue.core.settings, answered, now)) {
                 DispatcherStep::Stop(None) => return,
                 DispatcherStep::Stop(Some(entry)) => return Revocation::of_attempt(&queue, &entry).in_order().start(),
                 DispatcherStep::TakeBack(waiter) => {
@@ -144,10 +146,10 @@ impl Dispatcher {
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
         let sent = core.clock_now();
-        let until = lock(&queue.state).attempt_until(&waiter.request, &core.settings, sent);
+        let patience = lock(&queue.state).patience(&waiter.request, &core.settings, sent);
         let outcome = tokio::select! {
             biased;
-            outcome = attempt.run(core, Lane::Background, until) => outcome,
+            outcome = attempt.run_in_turn(core, RequestClass::Waiter, patience) => outcome,
             () = self.queue.empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
@@ -324,10 +326,10 @@ impl WaitQueue {
     ///
     /// Every grant goes to the head of the queue, so the order of the replies does not matter.
     async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
-        let until = lock(&self.state).attempt_until(request, &self.core.settings, self.core.clock_now());
+        let patience = lock(&self.state).patience(request, &self.core.settings, self.core.clock_now());
         let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, 1));
         let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let outcome = attempt.run(&self.core, Lane::Background, until).await;
+        let outcome = attempt.run_in_turn(&self.core, RequestClass::Waiter, patience).await;
         cancelled.disarm();
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());

@@ -7,10 +7,11 @@ use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::token::Token;
-use crate::engine::{Lane, Released, Renewed};
+use crate::engine::{Lane, Release, Released, Renewed};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
+use crate::service::outage::Patience;
 use crate::service::retry::ask_until;
 use crate::service::{Core, OnDrop};
 
@@ -64,7 +65,8 @@ impl GuardInner {
         let (hold, core) = (&self.hold, self.core());
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
-        let answer = ask_until(core, Lane::Foreground, &hold.target().name, hold.deadline(), renewal).await;
+        let patience = Patience::until(hold.deadline());
+        let answer = ask_until(core, Lane::Foreground, &hold.target().name, patience, renewal).await;
         let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
@@ -140,12 +142,15 @@ impl WaitQueue {
     /// If the request fails or the future is dropped, a revocation takes over.
     async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
         let core = &self.core;
-        let in_flight = core.releases.begin(&self.target, core.clock_now());
+        let in_flight = core.releases.begin(&self.target);
         let cancelled = OnDrop::new(|| self.release_in_background(hold));
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
         let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
-        let answer = core.send_release(Lane::Foreground, hold.release_step(), limit).await;
+        let step = hold.release_step().into();
+        let answer = core
+            .send::<Release>(Lane::Foreground, &self.target.name, step, limit)
+            .await;
         cancelled.disarm();
         let released = match answer {
             Ok(answer) => {

@@ -1,6 +1,6 @@
 //! The wait queue, in which the callers of one process wait for an object.
 //!
-//! A caller that finds the queue empty sends its request from its own future. This is a *direct attempt*. Other callers
+//! A caller that finds the queue empty sends its request from its own future. This is a [`direct`] attempt. Other callers
 //! wait while one background task, the [`dispatcher`], sends requests for the head of the queue.
 //!
 //! A process has at most one hold on a mutex, and its waiters send no requests while it does. The hold moves from
@@ -11,6 +11,7 @@
 
 mod closing;
 mod conversion;
+mod direct;
 mod dispatcher;
 mod guard;
 mod poll_order;
@@ -38,14 +39,16 @@ pub(crate) use self::registry::QueueRegistry;
 pub(crate) use self::state::ReleaseOutcome;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
-use super::attempt::{Attempt, AttemptOutcome, Budget, Grant, Request};
+use super::attempt::{Budget, Grant, Request};
 use super::hold::{Hold, HoldState};
 use super::holder_lookup::lookup_time;
-use super::retry::{FailureStreak, is_long_silence};
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
-use crate::engine::{Cause, Lane, Released, StepError, Target};
+use crate::engine::{Cause, Released, StepError, Target};
 use crate::error::{Error, LossReason};
+
+/// What a caller lacks that waits in vain for an earlier release.
+const MISSING_RELEASE: &str = "reply to a release";
 
 /// The waiters and holds of one keeper for one object.
 #[derive(Debug)]
@@ -94,8 +97,14 @@ impl WaitQueue {
         let mut now = started;
         loop {
             if request.budget == Budget::Try && self.target.spec.has_one_hold() {
-                core.timeout_at(deadline, self.yield_to_other_processes()).await;
-                self.check_time(request, started, deadline)?;
+                let (patience, yielded) = (
+                    request.patience(&core.settings, started, now),
+                    self.yield_to_other_processes(),
+                );
+                let yielded = core
+                    .patiently(&self.target.name, MISSING_RELEASE, patience, yielded)
+                    .await;
+                yielded.map_err(|error| error.into_error("acquiring", &self.target))?;
                 now = core.now();
             }
             // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
@@ -110,91 +119,6 @@ impl WaitQueue {
             }
             now = core.now();
         }
-    }
-
-    /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
-    ///
-    /// Returns `None` if the grant had expired on arrival, at the deadline, or if [`wait`](Self::wait) does.
-    async fn attempt_directly(
-        self: &Arc<Self>,
-        request: &Request,
-        first: bool,
-        started: Moment,
-        deadline: Moment,
-    ) -> Result<Option<Arc<GuardInner>>, Error> {
-        let (core, settings) = (&self.core, &self.core.settings);
-        let waits = request.budget != Budget::Try;
-        let mut attempt = Attempt::new(core, &self.target, request, 1);
-        // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
-        if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
-            attempt.request_entry(settings, started);
-        }
-        if waits
-            && self.target.queues_each_caller()
-            && request.polling.is_none()
-            && self.target.support.hands_off_remotely
-            && self.shared().poll_order.allows_handoff()
-        {
-            attempt.accept_fair_handoff(settings);
-        }
-        let attempt = Arc::new(attempt);
-        let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
-        let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let sent = core.clock_now();
-        let until = sent.plus(request.attempt_window(settings)).min(deadline);
-        // Earlier releases of this process may be on another connection. Do not overtake them.
-        if !core.releases.is_empty()
-            && core
-                .timeout_at(until, core.releases.admit(&self.target))
-                .await
-                .is_none()
-            && until == deadline
-        {
-            // A request now could only be abandoned, and would add to the releases that have delayed it.
-            revoke.disarm();
-            let silence = deadline.since(core.releases.silent_since.get());
-            if waits && !is_long_silence(settings, silence) {
-                return Ok(None);
-            }
-            let cause = Cause::no_reply(
-                "reply to a release",
-                &settings.servers,
-                silence.max(deadline.since(sent)),
-            );
-            return Err(StepError::none(cause).into_error("acquiring", &self.target));
-        }
-        let reply = match attempt.run(core, Lane::Foreground, until).await {
-            AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
-            AttemptOutcome::Busy(busy) => Ok(busy),
-            AttemptOutcome::Failed(mut failures) => {
-                // The wait for the releases was silent too.
-                failures.sent = sent;
-                Err(failures)
-            }
-        };
-        revoke.disarm();
-        let now = core.now();
-        let queued = match reply {
-            Ok(busy) if !waits => Err(self.busy_error(busy.time_left.map(Duration::from_millis))),
-            Err(FailureStreak { error, .. }) if !waits || !error.is_transient() => {
-                Err(error.into_error("acquiring", &self.target))
-            }
-            reply => self.update(|state| {
-                core.check_open()?;
-                let waiter = state.enqueue_first(request, started)?;
-                state.keep_entry(&attempt);
-                match reply {
-                    Ok(busy) => state.refused(&waiter, busy, None, settings, now),
-                    Err(failures) => state.failed(request, failures, settings, now),
-                }
-                Ok(waiter)
-            }),
-        };
-        if queued.is_err() && attempt.needs_revocation() {
-            self.revoke(&attempt);
-        }
-        drop(end_direct);
-        self.wait(&queued?, started, deadline).await
     }
 
     /// Waits in the queue. Returns `None` at the deadline, or if the caller was polled too late to use its guard.
@@ -246,11 +170,13 @@ impl WaitQueue {
         if now < deadline {
             return Ok(());
         }
-        // A busy client notices its deadline late. That delay is not the server's silence.
-        let end = if request.budget == Budget::Try { now } else { deadline };
-        match self.update_at(now, |state| state.outage(&self.core.settings, end, now)) {
+        let health = self.core.health_of(&self.target.name);
+        match self.update_at(now, |state| state.outage(health, &self.core.settings, started, now)) {
             Some(error) => Err(error.into_error("waiting", &self.target)),
-            None if request.budget == Budget::Try => Err(self.busy_error(None)),
+            None if request.budget == Budget::Try => {
+                let cause = Cause::Unreachable("too slow: the lease had expired when the grant arrived".to_owned());
+                Err(StepError::possible(cause).into_error("acquiring", &self.target))
+            }
             None => Err(Error::TimedOut {
                 name: self.target.name.to_string(),
                 waited: now.since(started),

@@ -19,6 +19,7 @@ use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
 use crate::service::meters::Counted;
+use crate::service::traffic::RequestClass;
 
 impl WaitQueue {
     /// Repeats a release that has failed. Returns the receiver of the first reply.
@@ -74,7 +75,8 @@ pub(super) struct Revocation {
     requests: Arc<InFlightRequests>,
     /// When the key has expired even if no release arrives.
     expires: Moment,
-    is_of_hold: bool,
+    /// The class of the first request.
+    class: RequestClass,
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
     /// Whether the object is available already. No attempt and no other release must then wait for this one.
@@ -92,7 +94,7 @@ impl Revocation {
             release,
             requests: Arc::clone(&attempt.step.requests),
             expires: queue.core.latest_expiry(lease_ms),
-            is_of_hold: false,
+            class: RequestClass::AttemptCleanUp,
             may_have_released: false,
             only_repeats: false,
             queue_waits: false,
@@ -102,7 +104,7 @@ impl Revocation {
 
     fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
         Self {
-            is_of_hold: true,
+            class: RequestClass::HoldCleanUp,
             ..Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
         }
     }
@@ -129,29 +131,22 @@ impl Revocation {
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
-        let first = (!self.only_repeats).then(|| core.releases.begin(&self.release.target, core.clock_now()));
+        let server = core.server_of(&self.release.target.name);
+        let first = (!self.only_repeats).then(|| (core.releases.begin(&self.release.target), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
-            let window = if self.is_of_hold {
-                &core.hold_clean_up
-            } else {
-                &core.attempt_clean_up
-            };
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
             let mut next = Some(core.clock_now());
-            if let Some(first) = &first {
-                next = window
-                    .run(&core, first.awaited(), || self.send(&mut backoff).boxed())
-                    .await;
-            }
             // Direct attempts wait only for the first request, whether or not it is answered.
-            drop(first);
+            if let Some((first, _in_backlog)) = first {
+                let _slot = server.slot(self.class, first.awaited()).await;
+                next = self.send(&mut backoff).boxed().await;
+            }
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
-                next = core
-                    .repeated_clean_up
-                    .run(&core, pending(), || self.repeat(&mut backoff).boxed())
-                    .await;
+                let server = core.server_of(&self.release.target.name);
+                let _slot = server.slot(RequestClass::RepeatedCleanUp, pending()).await;
+                next = self.repeat(&mut backoff).boxed().await;
             }
             self.report(None);
             drop(running);
@@ -171,7 +166,8 @@ impl Revocation {
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
         self.release.unanswered = self.requests.if_open();
-        let pause = match core.send_release(Lane::Background, self.release.clone(), limit).await {
+        let (name, step) = (&self.release.target.name, self.release.clone().into());
+        let pause = match core.send::<Release>(Lane::Background, name, step, limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {
                     Released::NotThere if self.may_have_released => Released::Unclear,

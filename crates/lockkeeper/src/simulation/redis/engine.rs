@@ -211,6 +211,10 @@ impl Engine for ModelEngine {
         }
     }
 
+    fn shard_of(&self, name: &Name) -> u64 {
+        (self.options.shard_of)(name.as_str())
+    }
+
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
         self.options.has_sentinels.then(|| self.failovers.clone())
     }

@@ -24,6 +24,7 @@ use super::slot::{slot_of, slot_of_step};
 use super::{RedisConfig, connecting_error};
 use crate::backend::request_on;
 use crate::base::clock::Clock;
+use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
@@ -168,6 +169,10 @@ impl Engine for ClusterEngine {
             renewal_group: slot_of(target.name.stored()),
             ..Support::of(target.spec)
         }
+    }
+
+    fn shard_of(&self, name: &Name) -> u64 {
+        self.shards.master_id(slot_of(name.stored()))
     }
 
     fn round_trips(&self) -> u64 {

@@ -1,6 +1,7 @@
 //! The masters of a cluster: one engine for each, and an up-to-date slot map.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
@@ -147,6 +148,12 @@ impl Shards {
     pub(super) fn known_master(&self, slot: u16) -> Option<Arc<RedisEngine>> {
         let address = self.read().map.master_of(slot)?.clone();
         Some(self.master_at(address))
+    }
+
+    /// A hash of the address of a slot's master, or 0 if it has none.
+    pub(super) fn master_id(&self, slot: u16) -> u64 {
+        let hash = |address| BuildHasherDefault::<DefaultHasher>::new().hash_one(address);
+        self.read().map.master_of(slot).map_or(0, hash)
     }
 
     pub(super) fn masters(&self) -> Vec<HostAndPort> {

@@ -79,7 +79,6 @@ impl Connection {
         let received = server.now();
         let replies = replies.map_err(|error| not_connected(config, &error))?;
         let server_time = check_replies(server, &replies).map_err(StepError::none)?;
-        server.note_reply();
         let connection = Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             server: Arc::clone(server),

@@ -228,7 +228,6 @@ impl Connection {
         if reply.is_ok() {
             // Two concurrent replies may count as one. Only a change of the count matters.
             self.replies.store(self.replies() + 1, Ordering::Relaxed);
-            self.server.note_reply();
         } else {
             self.close();
         }

@@ -1,7 +1,6 @@
 //! Adds, finds and removes a contender's entries, also after a request whose outcome is unknown.
 
 use std::slice::from_ref;
-use std::sync::atomic::Ordering;
 
 use super::{Contender, Standing};
 use crate::backend::session::snapshot::{Entry, Snapshot};
@@ -31,6 +30,7 @@ impl Contender {
         let removed = self.session.remove(&entries).await;
         // A late removal could end a hold, so these entries must never become one.
         let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
+        self.engine.note_reply();
         let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
         self.entries.retain(|own| !is_removed(own));
         Ok(removed == entries.len())
@@ -43,7 +43,7 @@ impl Contender {
     ) -> Result<(bool, Snapshot), StepError> {
         let committed = self.commit_in_session(change).await;
         let (is_applied, snapshot) = committed.inspect_err(|error| self.note_failure(change, error))?;
-        self.engine.commits.fetch_add(1, Ordering::Relaxed);
+        self.engine.note_reply();
         self.note_entries(&snapshot);
         Ok((is_applied, snapshot))
     }

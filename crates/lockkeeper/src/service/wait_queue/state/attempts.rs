@@ -7,12 +7,12 @@ use std::time::Duration;
 use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
-use crate::engine::{Busy, Cause, MAX_YIELD_US, Notice, Seen, StepError};
+use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Grant, Request};
 use crate::service::hold::HoldState;
-use crate::service::retry::{FailureStreak, is_long_silence, is_outage};
+use crate::service::outage::{FailureStreak, Patience, ServerHealth};
 use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::waiting::recheck_after;
 
@@ -100,7 +100,6 @@ impl QueueState {
 
     /// Records that an attempt got an error or no reply.
     pub(crate) fn failed(&mut self, request: &Request, failures: FailureStreak, settings: &Settings, now: Moment) {
-        self.attempt_sent = None;
         self.end_grants_in_a_row();
         if !failures.error.is_transient() {
             self.dispatcher.pause = None;
@@ -108,40 +107,44 @@ impl QueueState {
             let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|waiter| waiter.request.spec == request.spec);
         }
-        let failures = failures.after(self.failures.take(), settings, now);
+        let failures = failures.after(self.failures.take());
         let error = failures.error.clone().into_error("waiting", &self.target);
         self.fail_unlimited(&error, failures.since(), settings, now);
         self.failures = Some(failures);
         self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
     }
 
-    /// Until when the dispatcher may retry an attempt that starts at `now`.
-    pub(crate) fn attempt_until(&self, request: &Request, settings: &Settings, now: Moment) -> Moment {
-        let until = now.plus(request.attempt_window(settings));
-        match &self.failures {
-            Some(failures) if request.budget == Budget::Unlimited => {
-                // Stop when the server counts as unreachable, but leave it some time to reply.
-                let unreachable = failures.since().plus(settings.unreachable_after);
-                until.min(unreachable.max(now.plus(settings.response_limit / 4)))
-            }
-            _ => until,
+    /// The patience of the dispatcher with an attempt that starts at `now`.
+    pub(crate) fn patience(&self, request: &Request, settings: &Settings, now: Moment) -> Patience {
+        let mut window = request.attempt_window(settings);
+        if let Some(failures) = self.failures.as_ref().filter(|_| request.budget == Budget::Unlimited) {
+            // Stop when the server counts as unreachable, but leave it some time to reply.
+            let left = failures.since().plus(settings.unreachable_after).since(now);
+            window = window.min(left.max(settings.response_limit / 4));
         }
+        Patience::for_silence(window, now)
     }
 
-    /// The error for a wait that timed out at `end`, if the cause was an outage rather than contention.
-    pub(crate) fn outage(&self, settings: &Settings, end: Moment, now: Moment) -> Option<StepError> {
-        if let Some(failures) = &self.failures
-            && is_outage(settings, &failures.error, end.since(failures.since()))
-        {
-            return Some(failures.error.clone());
+    /// Applies [`ServerHealth::outage`] to a waiter of this queue that times out.
+    pub(crate) fn outage(
+        &self,
+        mut health: ServerHealth,
+        settings: &Settings,
+        started: Moment,
+        now: Moment,
+    ) -> Option<StepError> {
+        // A waiter behind a local holder needs the server only for the renewals of that hold.
+        match self.shared_hold().map(|hold| (hold.state(now), hold.grant.since)) {
+            Some((HoldState::Held, _)) => return None,
+            Some((HoldState::Doubtful, since)) => health.unanswered(since, now, None),
+            _ => {}
         }
-        let silent_for = end.since(match self.shared_hold() {
-            Some(hold) => (hold.state(now) == HoldState::Doubtful).then_some(hold.grant.since)?,
-            None if self.target.spec.has_one_hold() && self.releasing > 0 => self.releasing_since,
-            None => self.first_direct.or(self.attempt_sent)?,
-        });
-        is_long_silence(settings, silent_for)
-            .then(|| StepError::possible(Cause::no_reply("answer", &settings.servers, silent_for)))
+        health.outage(
+            settings,
+            self.failures.as_ref().map(|failures| &failures.error),
+            started,
+            now,
+        )
     }
 
     // The entry in the server's queue.

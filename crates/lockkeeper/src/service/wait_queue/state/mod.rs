@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Request};
 use crate::service::hold::{Hold, HoldState};
-use crate::service::retry::FailureStreak;
+use crate::service::outage::FailureStreak;
 
 #[derive(Debug)]
 pub(super) struct QueueState {
@@ -42,8 +42,6 @@ pub(super) struct QueueState {
     direct_attempts: u32,
     /// The start of the direct attempt whose outcome the other callers are waiting for.
     first_direct: Option<Moment>,
-    /// When the dispatcher sent its unanswered attempt. This outlives the dispatcher, for a waiter that has timed out.
-    attempt_sent: Option<Moment>,
     /// The number of releases in flight.
     releasing: u32,
     releasing_since: Moment,
@@ -90,7 +88,6 @@ impl QueueState {
             dispatcher: DispatcherState::default(),
             direct_attempts: 0,
             first_direct: None,
-            attempt_sent: None,
             releasing: 0,
             releasing_since: Moment::from_nanos(0),
             last_release: None,
@@ -270,7 +267,6 @@ impl QueueState {
 
     /// Forgets the outcome of earlier attempts, after a grant or a refusal.
     fn attempt_answered(&mut self) {
-        self.attempt_sent = None;
         self.failures = None;
         self.backoff.reset();
         self.dispatcher.last_refusal = None;

@@ -8,6 +8,7 @@ use crate::engine::object::LocalCallers;
 use crate::engine::{Cause, Channel, NO_REPLY_AFTER, Seen, StepError, Topic};
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
+use crate::service::outage::Patience;
 use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::{HandoffBudget, Settings};
 
@@ -102,7 +103,8 @@ fn next_check(settings: &Settings, now: Moment) -> Moment {
 }
 
 impl QueueState {
-    pub(crate) fn next(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
+    /// `answered` is the time of the server's last answer to any request.
+    pub(crate) fn next(&mut self, settings: &Settings, answered: Moment, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
         let oldest = self.not_picked_up.front();
@@ -122,7 +124,7 @@ impl QueueState {
             };
         }
         if self.target.spec.has_one_hold()
-            && let Some(pause) = self.local_pause(settings, now)
+            && let Some(pause) = self.local_pause(settings, answered, now)
         {
             return DispatcherStep::Pause(pause, self.shared_hold().cloned());
         }
@@ -134,11 +136,11 @@ impl QueueState {
             return DispatcherStep::Pause(DispatcherPause { until, seen }, None);
         }
         self.dispatcher.pause = None;
-        self.attempt(settings, now)
+        self.attempt(settings)
     }
 
     /// The pause while this process itself holds, acquires, releases or yields a mutex.
-    fn local_pause(&mut self, settings: &Settings, now: Moment) -> Option<DispatcherPause> {
+    fn local_pause(&mut self, settings: &Settings, answered: Moment, now: Moment) -> Option<DispatcherPause> {
         let next_check = next_check(settings, now);
         if let Some(deadline) = self.shared_hold().map(|hold| hold.deadline()) {
             self.dispatcher.pause = None;
@@ -155,13 +157,15 @@ impl QueueState {
             self.first_direct = None;
         }
         if self.releasing > 0 {
-            let until = self.releasing_since.plus(settings.unreachable_after);
+            let patience =
+                Patience::for_silence(settings.unreachable_after, self.releasing_since).after_answer(answered);
+            let until = patience.end();
             if now < until {
                 return Some(DispatcherPause::until(until));
             }
-            let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(self.releasing_since));
+            let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(patience.since));
             let error = StepError::none(cause).into_error("waiting", &self.target);
-            self.fail_unlimited(&error, self.releasing_since, settings, now);
+            self.fail_unlimited(&error, patience.since, settings, now);
             return Some(DispatcherPause::until(next_check));
         }
         let until = self.yields_until(now)?;
@@ -170,7 +174,7 @@ impl QueueState {
     }
 
     /// Starts an attempt for the head of the queue. After a refusal, the dispatcher subscribes first.
-    fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
+    fn attempt(&mut self, settings: &Settings) -> DispatcherStep {
         let waiter = Arc::clone(&self.waiters[0]);
         let needs_signals = self.dispatcher.last_refusal.is_some() && waiter.request.polling.is_none();
         if needs_signals && self.wanted_channel().is_none() {
@@ -180,7 +184,6 @@ impl QueueState {
             && waiter.request.spec.max_hold.is_none()
             && (self.is_contended || self.waiters.len() > 1);
         let block = if will_hand_off { settings.handoff.block() } else { 1 };
-        self.attempt_sent = Some(now);
         let followers = self.followers(&waiter);
         DispatcherStep::Attempt {
             waiter,

@@ -21,7 +21,7 @@ use crate::object::options::Options;
 use crate::service::attempt::{Attempt, Request};
 use crate::service::executor::Executor;
 use crate::service::hold::Hold;
-use crate::service::retry::FailureStreak;
+use crate::service::outage::FailureStreak;
 use crate::service::waiting::Polling;
 use crate::service::{Core, Settings};
 
@@ -71,7 +71,7 @@ impl Bench {
     }
 
     fn next(&mut self) -> DispatcherStep {
-        self.state.next(&self.settings, self.now())
+        self.state.next(&self.settings, Moment::ZERO, self.now())
     }
 
     /// Expects an attempt as the dispatcher's next step, and returns its waiter.
@@ -235,7 +235,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
         let (began, settings) = (bench.now(), bench.settings.clone());
         bench.now += 2_000;
-        let failures = FailureStreak::of(silent(), began, bench.now());
+        let failures = FailureStreak::of(silent(), began, Moment::ZERO);
         bench.state.failed(&waiter.request, failures, &settings, bench.now());
     };
     fail(&mut bench, &old);
@@ -250,30 +250,29 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
 }
 
 #[test]
-fn an_outage_counts_from_a_backlog_in_the_middle_of_an_attempt() {
+fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     let mut bench = Bench::new(&MUTEX);
     let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
-    let (settings, silence) = (
-        bench.settings.clone(),
-        Cause::no_reply("answer", "host", Duration::from_secs(2)),
-    );
-    let mut outlasts = |causes: &[&Cause]| {
+    let silence = StepError::possible(Cause::no_reply("answer", "host", Duration::from_secs(2)));
+    let (settings, mut answered) = (bench.settings.clone(), Moment::ZERO);
+    // Each request times out. The flag says whether the server has just answered another one.
+    let mut outlasts = |requests: &[bool]| {
         let mut failures = None;
-        for &cause in causes {
+        for &is_busy in requests {
             let sent = bench.now();
             bench.now += 2_000;
-            let request = FailureStreak::of(StepError::possible(cause.clone()), sent, bench.now());
-            failures = Some(request.after(failures, &settings, bench.now()));
+            answered = if is_busy { bench.now() } else { answered };
+            failures = Some(FailureStreak::of(silence.clone(), sent, answered).after(failures));
         }
         bench
             .state
             .failed(&waiter.request, failures.unwrap(), &settings, bench.now());
         bench.state.has_waiters()
     };
-    assert!(outlasts(&[&silence; 3]));
-    assert!(outlasts(&[&silence, &Cause::Backlog, &silence]));
-    assert!(outlasts(&[&silence; 3]));
-    assert!(!outlasts(&[&silence]));
+    assert!(outlasts(&[false; 3]));
+    assert!(outlasts(&[false, true, false]));
+    assert!(outlasts(&[false; 3]));
+    assert!(!outlasts(&[false]));
 }
 
 #[test]

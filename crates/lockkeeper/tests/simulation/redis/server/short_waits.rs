@@ -52,7 +52,11 @@ async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
         bed.network.freeze(0);
     });
     let error = ended.unwrap_err();
-    assert_eq!((error.is_unreachable(), error.is_contention()), (is_outage, !is_outage), "{error:?}");
+    assert_eq!(
+        (error.is_unreachable(), error.is_contention()),
+        (is_outage, !is_outage),
+        "{error:?}"
+    );
 }
 
 /// The second caller sends nothing, and learns from the requests of the first.
@@ -64,7 +68,10 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
         let (first, second) = (client.mutex(name).wait(secs(1)), client.mutex(name).wait(ms(600)));
         tokio::join!(biased; first.lock(), second.lock()).1.unwrap_err()
     };
-    let refusing = client.link.on(Matcher::requests()).refuse(lockkeeper::Refusal::NotReady);
+    let refusing = client
+        .link
+        .on(Matcher::requests())
+        .refuse(lockkeeper::Refusal::NotReady);
     let error = behind("refused").await;
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
     refusing.remove();

@@ -1,0 +1,228 @@
+//! The requests of one keeper to each server: how many are in flight, and whether they are answered.
+//!
+//! Sent all at once, a burst would delay the renewals behind it. Its own requests would time out too, and each retry
+//! would lengthen the delay. So acquires and clean-up have limits, and the rest of a burst waits in the client.
+//! Renewals, heartbeats and unlocks have none. Each shard has its own limits, so a silent one delays no other.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+
+use super::hold::AtomicMoment;
+use super::outage::{Patience, ServerHealth};
+use super::{Core, OnDrop, lock};
+use crate::base::clock::Moment;
+use crate::base::name::Name;
+use crate::engine::{Answer, Cause, Engine, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
+
+/// How many attempts of one [`RequestClass`] are in flight. That fills several batches or groups.
+const MAX_ATTEMPTS: usize = 128;
+
+/// How many clean-up requests of one [`RequestClass`] are in flight.
+const MAX_CLEAN_UPS: usize = 256;
+
+/// With this many revocations waiting for their first reply, a direct attempt waits for one of them to end.
+///
+/// Each attempt can add one revocation. So the backlog stops growing, however fast callers abandon their calls.
+const MAX_BACKLOG: usize = 4_096;
+
+/// Requests that share a limit. No class waits for another.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RequestClass {
+    /// First attempts in the callers' own futures. Those may never be polled again, so nothing waits for their slots.
+    Direct,
+    /// The first attempts beyond that limit. They queue on the keeper's thread.
+    Overflow,
+    /// The attempts of dispatchers, which may keep a queue entry alive or pick up a grant.
+    Waiter,
+    /// The releases of dropped guards. Other processes may be waiting for these.
+    HoldCleanUp,
+    /// The revocations of abandoned attempts.
+    AttemptCleanUp,
+    RepeatedCleanUp,
+}
+
+/// The traffic to one server or shard. A quorum counts as one server.
+#[derive(Debug)]
+pub(super) struct ServerTraffic {
+    /// One for each [`RequestClass`].
+    slots: [Semaphore; 6],
+    /// Apart from `health`, so that an answer takes no lock.
+    answered: AtomicMoment,
+    health: Mutex<ServerHealth>,
+    backlog: AtomicUsize,
+    /// Admits the attempts that wait because of [`MAX_BACKLOG`].
+    room: Notify,
+}
+
+impl Default for ServerTraffic {
+    fn default() -> Self {
+        let (attempts, clean_ups) = (MAX_ATTEMPTS, MAX_CLEAN_UPS);
+        Self {
+            slots: [attempts, attempts, attempts, clean_ups, clean_ups, clean_ups].map(Semaphore::new),
+            answered: AtomicMoment::default(),
+            health: Mutex::new(ServerHealth::new()),
+            backlog: AtomicUsize::new(0),
+            room: Notify::new(),
+        }
+    }
+}
+
+impl ServerTraffic {
+    pub(super) fn free_slot(&self, class: RequestClass) -> Option<SemaphorePermit<'_>> {
+        self.slots[class as usize].try_acquire().ok()
+    }
+
+    /// Waits for a slot, in the order of arrival. Returns `None` if `instead` happens first.
+    pub(super) async fn slot(
+        &self,
+        class: RequestClass,
+        instead: impl Future<Output = ()>,
+    ) -> Option<SemaphorePermit<'_>> {
+        // Unlike `acquire`, this never yields for tokio's budget.
+        if let Some(slot) = self.free_slot(class) {
+            return Some(slot);
+        }
+        tokio::select! {
+            biased;
+            () = instead => None,
+            slot = self.slots[class as usize].acquire() => slot.ok(),
+        }
+    }
+
+    /// Counts a revocation in the backlog, until the returned value is dropped.
+    pub(super) fn add_to_backlog(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
+        self.backlog.fetch_add(1, Ordering::AcqRel);
+        let server = Arc::clone(self);
+        OnDrop::new(move || match server.backlog.fetch_sub(1, Ordering::AcqRel) {
+            ..MAX_BACKLOG => {}
+            MAX_BACKLOG => server.room.notify_waiters(),
+            _ => server.room.notify_one(),
+        })
+    }
+
+    /// Waits until the backlog allows another direct attempt.
+    pub(super) async fn has_room(&self) {
+        let room = self.room.notified();
+        if self.backlog.load(Ordering::Acquire) >= MAX_BACKLOG {
+            room.await;
+        }
+    }
+
+    pub(super) fn note_answer(&self, now: Moment) {
+        self.answered.set(now);
+    }
+}
+
+/// The traffic to each server of one keeper.
+#[derive(Debug, Default)]
+pub(super) struct TrafficTable {
+    /// Shard 0, which is the only one on most stores.
+    first: Arc<ServerTraffic>,
+    others: RwLock<BTreeMap<u64, Arc<ServerTraffic>>>,
+}
+
+impl TrafficTable {
+    pub(super) fn of(&self, engine: &dyn Engine, name: &Name) -> Arc<ServerTraffic> {
+        let shard = engine.shard_of(name);
+        if shard == 0 {
+            return Arc::clone(&self.first);
+        }
+        if let Some(known) = self.others.read().unwrap_or_else(PoisonError::into_inner).get(&shard) {
+            return Arc::clone(known);
+        }
+        let mut others = self.others.write().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(others.entry(shard).or_default())
+    }
+}
+
+impl Core {
+    /// The traffic to the server that has this name now.
+    pub(super) fn server_of(&self, name: &Name) -> Arc<ServerTraffic> {
+        self.traffic.of(&*self.engine, name)
+    }
+
+    /// When the server last answered any request of this keeper.
+    pub(super) fn last_answer(&self, server: &ServerTraffic) -> Moment {
+        self.engine.last_reply().unwrap_or_else(|| server.answered.get())
+    }
+
+    /// What is known about the server of a name.
+    pub(super) fn health_of(&self, name: &Name) -> ServerHealth {
+        let server = self.server_of(name);
+        let mut health = lock(&server.health).clone();
+        health.answered(self.last_answer(&server));
+        health
+    }
+
+    /// Applies [`ServerHealth::outage`] to a call that gives up now.
+    pub(super) fn outage(&self, name: &Name, own: Option<&StepError>, started: Moment) -> Option<StepError> {
+        self.health_of(name)
+            .outage(&self.settings, own, started, self.clock_now())
+    }
+
+    /// Performs a step once, and records what that shows about the server.
+    pub(super) async fn send<S: TypedStep>(
+        &self,
+        lane: Lane,
+        name: &Name,
+        step: Step,
+        limit: Duration,
+    ) -> Result<Answer<S::Reply>, StepError> {
+        let (server, sent) = (self.server_of(name), self.clock_now());
+        let unanswered = |until: Moment, error: Option<&StepError>| {
+            let mut health = lock(&server.health);
+            health.answered(self.last_answer(&server));
+            // A busy client notices the time limit late. That delay is not the server's silence.
+            health.unanswered(sent, until.min(sent.plus(limit)), error);
+        };
+        let mut request = self.engine.perform(lane, step, limit);
+        let mut check = sent.plus(NO_REPLY_AFTER);
+        let result = loop {
+            if let Some(result) = self.timeout_at(check, &mut request).await {
+                // The error of a single renewal is inside the reply.
+                break result.and_then(Answer::of::<S>);
+            }
+            unanswered(check, None);
+            check = self.clock_now().plus(NO_REPLY_AFTER);
+        };
+        match &result {
+            Ok(_) => server.note_answer(self.clock_now()),
+            Err(error) if error.is_transient() && error.cause != Cause::Revoked => {
+                unanswered(self.clock_now(), Some(error));
+            }
+            Err(_) => {}
+        }
+        result
+    }
+
+    /// Waits for `work`, which depends on other requests to the server of `name`.
+    ///
+    /// # Errors
+    /// At the end of the patience, that the server did not send the `missing` reply, or what else has stopped it.
+    pub(super) async fn patiently<T>(
+        &self,
+        name: &Name,
+        missing: &str,
+        patience: Patience,
+        work: impl Future<Output = T>,
+    ) -> Result<T, StepError> {
+        let (mut work, mut end) = (pin!(work), patience.end());
+        loop {
+            if let Some(output) = self.timeout_at(end, &mut work).await {
+                return Ok(output);
+            }
+            let later = patience.after_answer(self.last_answer(&self.server_of(name)));
+            if later.end() <= end {
+                let cause = Cause::no_reply(missing, &self.settings.servers, end.since(later.since));
+                let error = StepError::none(cause);
+                return Err(self.outage(name, Some(&error), patience.since).unwrap_or(error));
+            }
+            end = later.end();
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The direct attempt: the first request of a caller that need not wait for other callers of its process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::{GuardInner, MISSING_RELEASE, WaitQueue};
+use crate::base::clock::Moment;
+use crate::engine::{Cause, Lane, StepError};
+use crate::error::Error;
+use crate::service::OnDrop;
+use crate::service::attempt::{Attempt, AttemptOutcome, Budget, Request};
+use crate::service::outage::{FailureStreak, Patience};
+use crate::service::traffic::RequestClass;
+
+impl WaitQueue {
+    /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
+    ///
+    /// Returns `None` if the grant had expired on arrival, at the deadline, or if [`wait`](Self::wait) does.
+    pub(super) async fn attempt_directly(
+        self: &Arc<Self>,
+        request: &Request,
+        first: bool,
+        started: Moment,
+        deadline: Moment,
+    ) -> Result<Option<Arc<GuardInner>>, Error> {
+        let (core, settings) = (&self.core, &self.core.settings);
+        let waits = request.budget != Budget::Try;
+        let mut attempt = Attempt::new(core, &self.target, request, 1);
+        // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
+        if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
+            attempt.request_entry(settings, started);
+        }
+        if waits
+            && self.target.queues_each_caller()
+            && request.polling.is_none()
+            && self.target.support.hands_off_remotely
+            && self.shared().poll_order.allows_handoff()
+        {
+            attempt.accept_fair_handoff(settings);
+        }
+        let attempt = Arc::new(attempt);
+        let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
+        let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
+        let name = &self.target.name;
+        let (server, patience) = (
+            core.server_of(name),
+            request.patience(settings, started, core.clock_now()),
+        );
+        if !core.releases.is_empty() {
+            let admitted = async {
+                server.has_room().await;
+                // Earlier releases of this process may be on another connection. Do not overtake them.
+                core.releases.settled(&self.target).await;
+            };
+            if let Err(error) = core.patiently(name, MISSING_RELEASE, patience, admitted).await
+                && (!waits || core.clock_now() >= deadline)
+            {
+                // A request now could only be abandoned, and would add to the releases that have delayed it.
+                revoke.disarm();
+                return if waits {
+                    Ok(None)
+                } else {
+                    Err(error.into_error("acquiring", &self.target))
+                };
+            }
+        }
+        let outcome = match server.free_slot(RequestClass::Direct) {
+            Some(_slot) => attempt.run(core, &server, Lane::Foreground, patience).await,
+            None => self.run_as_overflow(&attempt, patience).await,
+        };
+        let reply = match outcome {
+            AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
+            AttemptOutcome::Busy(busy) => Ok(busy),
+            AttemptOutcome::Failed(failures) => Err(failures),
+        };
+        revoke.disarm();
+        let now = core.now();
+        let queued = match reply {
+            Ok(busy) if !waits => Err(self.busy_error(busy.time_left.map(Duration::from_millis))),
+            Err(FailureStreak { error, .. }) if !waits || !error.is_transient() => {
+                Err(error.into_error("acquiring", &self.target))
+            }
+            reply => self.update(|state| {
+                core.check_open()?;
+                let waiter = state.enqueue_first(request, started)?;
+                state.keep_entry(&attempt);
+                match reply {
+                    Ok(busy) => state.refused(&waiter, busy, None, settings, now),
+                    Err(failures) => state.failed(request, failures, settings, now),
+                }
+                Ok(waiter)
+            }),
+        };
+        if queued.is_err() && attempt.needs_revocation() {
+            self.revoke(&attempt);
+        }
+        drop(end_direct);
+        self.wait(&queued?, started, deadline).await
+    }
+
+    /// Runs an attempt of a burst on the keeper's thread, where a caller that is not polled holds up no other.
+    fn run_as_overflow(
+        self: &Arc<Self>,
+        attempt: &Arc<Attempt>,
+        patience: Patience,
+    ) -> BoxFuture<'static, AttemptOutcome> {
+        let (queue, attempt, (mut caller, outcome)) = (Arc::clone(self), Arc::clone(attempt), oneshot::channel());
+        self.core.executor.spawn(async move {
+            let outcome = tokio::select! {
+                biased;
+                () = caller.closed() => return,
+                outcome = attempt.run_in_turn(&queue.core, RequestClass::Overflow, patience) => outcome,
+            };
+            // The caller has just left, and its own revocation may have found nothing to undo.
+            if let Err(AttemptOutcome::Granted(_)) = caller.send(outcome) {
+                queue.revoke(&attempt);
+            }
+        });
+        Box::pin(async move {
+            outcome.await.unwrap_or_else(|_| {
+                let cause = Cause::Unreachable("the keeper's runtime has shut down".to_owned());
+                AttemptOutcome::Failed(FailureStreak::of(
+                    StepError::possible(cause),
+                    patience.since,
+                    Moment::ZERO,
+                ))
+            })
+        })
+    }
+}
