@@ -12,16 +12,15 @@ mod cooldown;
 mod draft;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
-#[cfg(feature = "etcd")]
 mod grouping;
 mod heartbeat;
 mod inspect;
 mod latch;
 mod lock;
-mod merging;
 mod operation;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod path;
+mod permit_group;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 pub(crate) mod record;
@@ -49,8 +48,8 @@ use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
-use self::merging::MergeQueues;
 use self::operation::RecordWriters;
+use self::permit_group::MergeQueues;
 use self::store::{Ensemble, NameChange, Session, SessionFuture};
 use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};

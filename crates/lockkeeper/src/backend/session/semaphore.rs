@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::contender::{Contender, Standing};
 use super::draft::{DraftOutcome, RecordDraft};
-use super::merging::MergedReply;
+use super::permit_group::MergedReply;
 use super::record::{self, RecordFields};
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};

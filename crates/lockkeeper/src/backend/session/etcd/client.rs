@@ -3,8 +3,8 @@
 //! A slow reply may come from a busy cluster, or from a member that is frozen or cut off. So the client probes the
 //! member, and then tries new connections too. It moves only if one of those responds first.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -13,10 +13,11 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{AuthToken, MemberConnection};
 use super::keys::KeyRoot;
-use super::messages::Rpc;
+use super::messages::{RequestOp, ResponseOp, Rpc};
 use super::status::is_member_fault;
 use super::txn::MAX_OPERATIONS;
 use crate::backend::session::config::SessionConfig;
+use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lock;
@@ -25,7 +26,7 @@ use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 use crate::error::Effect;
 
 /// The operations of a group. The rest of the limit is for the lists of the nested transactions.
-const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
+pub(super) const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
 /// Further requests wait in the client, so that a burst neither floods the member nor runs into the response limit.
 const MAX_IN_FLIGHT: usize = 64;
@@ -35,7 +36,10 @@ pub(super) struct EtcdClient {
     pub(super) config: Arc<SessionConfig>,
     pub(super) root: KeyRoot,
     pub(super) round_trips: AtomicU64,
-    pub(super) grouping: Grouping<Self>,
+    pub(super) this: Weak<Self>,
+    pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
+    /// It shrinks when a group exceeds a limit, which a server may have set lower. Then it grows slowly.
+    pub(super) group_capacity: AtomicUsize,
     /// How long the client waits for a reply before it also tries something else.
     hedge_delay: Duration,
     in_flight: Semaphore,
@@ -44,21 +48,34 @@ pub(super) struct EtcdClient {
     last_search: tokio::sync::Mutex<Option<(MemberSearch, Instant)>>,
 }
 
+/// A write that waits for its [group](super::group).
+#[derive(Debug)]
+pub(super) struct QueuedWrite {
+    pub(super) request: RequestOp,
+    /// The key prefixes of the names that it touches.
+    pub(super) prefixes: Vec<String>,
+    /// How many operations it counts as.
+    pub(super) size: usize,
+    pub(super) reply: ReplySender<ResponseOp>,
+}
+
 type MemberSearch = Result<Arc<MemberConnection>, StepError>;
 
 impl EtcdClient {
-    pub(super) fn new(config: &SessionConfig) -> Self {
+    pub(super) fn new(config: &SessionConfig) -> Arc<Self> {
         let hedge_delay = (config.session_timeout / 16).min(config.options.response_limit / 4);
-        Self {
+        Arc::new_cyclic(|this| Self {
             config: Arc::new(config.clone()),
             root: KeyRoot::new(&config.root),
             round_trips: AtomicU64::new(0),
-            grouping: Grouping::new(GROUP_CAPACITY),
+            this: Weak::clone(this),
+            grouping: Mutex::new(Grouping::new()),
+            group_capacity: AtomicUsize::new(GROUP_CAPACITY),
             hedge_delay: hedge_delay.clamp(NO_REPLY_AFTER / 5, NO_REPLY_AFTER),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             current: Mutex::default(),
             last_search: tokio::sync::Mutex::default(),
-        }
+        })
     }
 
     /// Sends a request that changes no key.

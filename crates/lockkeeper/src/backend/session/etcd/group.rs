@@ -1,25 +1,77 @@
-//! Sends a [group](crate::backend::session::grouping) as one transaction.
+//! Sends a [group](crate::backend::session::grouping) of writes as one transaction.
 //!
-//! Each transaction of the group is nested, with its own conditions and its own [fence](super::fence).
+//! A write has the same result in a group as alone. Each is nested, with its own conditions and its own
+//! [fence](super::fence). A group has at most one write for each name, so the changes of a name never share a revision.
+//! If the server refuses a whole group, each write is sent again alone.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
 use prost::Message;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
-use super::client::EtcdClient;
+use super::client::{EtcdClient, GROUP_CAPACITY, QueuedWrite};
 use super::messages::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use super::status::incomplete_reply;
-use crate::backend::session::grouping::GroupSender;
-use crate::backend::session::store::SessionFuture;
-use crate::engine::StepError;
+use crate::backend::session::grouping::Group;
+use crate::backend::session::reply_of;
+use crate::base::random::HashSet;
+use crate::base::{lock, task};
+use crate::engine::{Cause, StepError};
+use crate::error::{Effect, Refusal};
+
+/// Writes wait for a group only behind this many requests. With fewer, waiting would cost more than the group saves.
+const MAX_SENDERS: usize = 8;
+
+/// Small groups stay possible after many refusals, because only a group that succeeds raises the capacity again.
+const MIN_CAPACITY: usize = 4;
 
 /// A write counts as one operation for this many bytes. A group thus stays below the 512 KiB that gRPC always accepts,
 /// and a server with a low `--max-request-bytes` refuses it in a way that proves that it had no effect.
 const BYTES_PER_OPERATION: usize = 2_048;
 
+struct WriteGroup {
+    writes: Vec<QueuedWrite>,
+    prefixes: HashSet<String>,
+    size: usize,
+    capacity: usize,
+}
+
+impl Group for WriteGroup {
+    type Call = QueuedWrite;
+
+    fn has_room_for(&self, next: &QueuedWrite) -> bool {
+        let has_name = next.prefixes.iter().any(|prefix| self.prefixes.contains(prefix));
+        self.writes.is_empty() || (!has_name && self.size + next.size <= self.capacity)
+    }
+
+    fn add(&mut self, mut write: QueuedWrite) {
+        self.prefixes.extend(write.prefixes.drain(..));
+        self.size += write.size;
+        self.writes.push(write);
+    }
+}
+
 impl EtcdClient {
     /// Sends a transaction or a deletion, which must touch no other names than those with these prefixes.
-    pub(super) async fn write_grouped(&self, prefixes: &[&str], write: RequestOp) -> Result<ResponseOp, StepError> {
-        let size = write.leaves().len().max(write.encoded_len() / BYTES_PER_OPERATION + 1);
-        self.grouping.send(self, prefixes, size, write).await
+    ///
+    /// It may be sent after its future was dropped.
+    pub(super) async fn write_grouped(&self, prefixes: &[&str], request: RequestOp) -> Result<ResponseOp, StepError> {
+        let size = request
+            .leaves()
+            .len()
+            .max(request.encoded_len() / BYTES_PER_OPERATION + 1);
+        let prefixes = prefixes.iter().map(|&prefix| prefix.to_owned()).collect();
+        let (reply, replied) = oneshot::channel();
+        self.enqueue(QueuedWrite {
+            request,
+            prefixes,
+            size,
+            reply,
+        });
+        reply_of(replied).await
     }
 
     /// Like [`write_grouped`](Self::write_grouped), for a transaction.
@@ -27,32 +79,80 @@ impl EtcdClient {
         let response = self.write_grouped(prefixes, RequestOp::transaction(request)).await?;
         response.txn.ok_or_else(incomplete_reply)
     }
-}
 
-impl GroupSender for EtcdClient {
-    type Write = RequestOp;
-    type Reply = ResponseOp;
+    fn enqueue(&self, write: QueuedWrite) {
+        let (mut grouping, mut size) = (lock(&self.grouping), write.size);
+        // A group that cannot take this write gains nothing by waiting, so it gets a sender of its own.
+        let completes_group = grouping.waiting.iter().rev().any(|other| {
+            size += other.size;
+            size > self.capacity() || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
+        });
+        if grouping.push(write, if completes_group { usize::MAX } else { MAX_SENDERS }) {
+            let client = self.this.upgrade().expect("the client is in use");
+            task::spawn(&Handle::current(), client.send_groups());
+        }
+    }
 
-    fn send_alone(&self, write: RequestOp) -> SessionFuture<'_, ResponseOp> {
-        Box::pin(async move {
+    fn capacity(&self) -> usize {
+        self.group_capacity.load(Ordering::Relaxed)
+    }
+
+    async fn send_groups(self: Arc<Self>) {
+        loop {
+            let group = lock(&self.grouping).fill(WriteGroup {
+                writes: Vec::new(),
+                prefixes: HashSet::default(),
+                size: 0,
+                capacity: self.capacity(),
+            });
+            let alone = match group.writes.len() {
+                0 | 1 => group.writes,
+                _ => self.send_group(group).await,
+            };
+            join_all(alone.into_iter().map(|write| self.send_alone(write))).await;
+            if !lock(&self.grouping).keeps_sender(MAX_SENDERS) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the writes that must be sent again alone.
+    async fn send_group(&self, WriteGroup { writes, size, .. }: WriteGroup) -> Vec<QueuedWrite> {
+        let requests = writes.iter().map(|write| write.request.clone()).collect();
+        let set_capacity = |capacity| self.group_capacity.store(capacity, Ordering::Relaxed);
+        match self.write(TxnRequest::authorised(requests)).await {
+            Ok(whole) => {
+                set_capacity(GROUP_CAPACITY.min(self.capacity() + 1));
+                for (write, mut response) in writes.into_iter().zip(whole.responses) {
+                    // A nested response has no revision of its own.
+                    if let Some(nested) = &mut response.txn {
+                        nested.header.clone_from(&whole.header);
+                    }
+                    drop(write.reply.send(Ok(response)));
+                }
+            }
+            // The cause may be the name of any one write, or the size of the group.
+            Err(error) if error.effect == Effect::None && matches!(error.cause, Cause::Refused(..)) => {
+                if matches!(error.cause, Cause::Refused(Refusal::Other, _)) {
+                    set_capacity(MIN_CAPACITY.max(size / 2));
+                }
+                return writes;
+            }
+            Err(error) => (writes.into_iter()).for_each(|write| drop(write.reply.send(Err(error.clone())))),
+        }
+        Vec::new()
+    }
+
+    async fn send_alone(&self, QueuedWrite { request, reply, .. }: QueuedWrite) {
+        let sending = async {
             let mut response = ResponseOp::default();
-            if let Some(request) = write.txn {
+            if let Some(request) = request.txn {
                 response.txn = Some(self.write(request).await?);
-            } else if let Some(request) = write.delete {
+            } else if let Some(request) = request.delete {
                 response.delete = Some(self.write(request).await?);
             }
             Ok(response)
-        })
-    }
-
-    fn send_group(&self, writes: Vec<RequestOp>) -> SessionFuture<'_, Vec<ResponseOp>> {
-        Box::pin(async move {
-            let mut whole = self.write(TxnRequest::authorised(writes)).await?;
-            // A nested response has no revision of its own.
-            for nested in whole.responses.iter_mut().filter_map(|one| one.txn.as_mut()) {
-                nested.header.clone_from(&whole.header);
-            }
-            Ok(whole.responses)
-        })
+        };
+        drop(reply.send(sending.await));
     }
 }

@@ -48,8 +48,8 @@ impl EtcdCluster {
             transport::endpoint(&authority, config.options.tls.as_ref())?;
         }
         Ok(Self {
-            client: Arc::new(EtcdClient::new(config)),
-            heartbeat_client: Arc::new(EtcdClient::new(config)),
+            client: EtcdClient::new(config),
+            heartbeat_client: EtcdClient::new(config),
             clock,
         })
     }

@@ -1,25 +1,27 @@
 //! A queue of calls, with the task that sends them on one connection.
 //!
-//! The task reads each reply to its end, whatever becomes of the caller. The transactions that arrive meanwhile share
-//! the next request, and so one flush. A lone call never waits.
+//! The task reads each reply to its end, whatever becomes of the caller. The transactions that arrive meanwhile form a
+//! [group](crate::backend::session::grouping), and so share one flush.
 
-use std::iter::from_fn;
+use std::fmt;
+use std::mem::take;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::{PostgresConnection, PrimarySearch};
 use super::error::malformed_reply;
 use super::transaction::{TransactBatch, TransactReply, TransactRequest};
 use crate::backend::session::contender::ReplySender;
+use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
 use crate::base::backoff::Backoff;
-use crate::base::task;
+use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -49,6 +51,37 @@ impl QueuedCall {
     }
 }
 
+/// One step, or any number of transactions.
+#[derive(Default)]
+struct CallGroup {
+    step: Option<(&'static str, Value, ReplySender<String>)>,
+    batch: TransactBatch,
+    callers: Vec<ReplySender<TransactReply>>,
+}
+
+impl Group for CallGroup {
+    type Call = QueuedCall;
+
+    fn has_room_for(&self, call: &QueuedCall) -> bool {
+        match call {
+            _ if self.step.is_some() => false,
+            QueuedCall::Step(..) => self.callers.is_empty(),
+            QueuedCall::Transact(request, _) => self.batch.has_room_for(request),
+        }
+    }
+
+    fn add(&mut self, call: QueuedCall) {
+        match call {
+            _ if call.is_abandoned() => {}
+            QueuedCall::Step(step, request, reply) => self.step = Some((step, request, reply)),
+            QueuedCall::Transact(request, reply) => {
+                self.batch.push(request);
+                self.callers.push(reply);
+            }
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
     /// Reads and releases, which never wait for a flush.
@@ -59,21 +92,33 @@ pub(super) enum CallKind {
     Heartbeat,
 }
 
-#[derive(Debug)]
 pub(super) struct CallQueue {
-    search: Arc<PrimarySearch>,
-    kind: CallKind,
-    /// The task starts with the first call, which runs on the keeper's thread.
-    calls: OnceLock<mpsc::UnboundedSender<QueuedCall>>,
+    calls: Arc<Mutex<Grouping<QueuedCall>>>,
+    /// It keeps its connection while no task runs.
+    sender: Arc<tokio::sync::Mutex<CallSender>>,
+}
+
+impl fmt::Debug for CallQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CallQueue").finish_non_exhaustive()
+    }
 }
 
 impl CallQueue {
     pub(super) fn new(search: &Arc<PrimarySearch>, kind: CallKind) -> Self {
-        Self {
+        let calls = Arc::new(Mutex::new(Grouping::new()));
+        let sender = CallSender {
             search: Arc::clone(search),
             kind,
-            calls: OnceLock::new(),
-        }
+            lane: (kind != CallKind::Quick).then(random_id),
+            timeouts: 0,
+            calls: Arc::clone(&calls),
+            connection: None,
+            backoff: Backoff::reconnecting(),
+            connect_after: None,
+        };
+        let sender = Arc::new(sender.into());
+        Self { calls, sender }
     }
 
     pub(super) async fn step<T: DeserializeOwned>(&self, step: &'static str, request: Value) -> Result<T, StepError> {
@@ -89,20 +134,10 @@ impl CallQueue {
     }
 
     fn push(&self, call: QueuedCall) {
-        let start = || {
-            let (sender, calls) = mpsc::unbounded_channel();
-            let sending = CallSender {
-                search: Arc::clone(&self.search),
-                kind: self.kind,
-                lane: (self.kind != CallKind::Quick).then(random_id),
-                timeouts: 0,
-                calls,
-                next: None,
-            };
-            task::spawn(&Handle::current(), sending.run());
-            sender
-        };
-        drop(self.calls.get_or_init(start).send(call));
+        if lock(&self.calls).push(call, 1) {
+            let sender = Arc::clone(&self.sender);
+            task::spawn(&Handle::current(), async move { sender.lock().await.run().await });
+        }
     }
 }
 
@@ -113,23 +148,20 @@ struct CallSender {
     lane: Option<i64>,
     /// The requests that went unanswered since the last prompt reply.
     timeouts: u32,
-    calls: mpsc::UnboundedReceiver<QueuedCall>,
-    /// The call that has left the channel, and is sent next.
-    next: Option<QueuedCall>,
+    calls: Arc<Mutex<Grouping<QueuedCall>>>,
+    connection: Option<PostgresConnection>,
+    backoff: Backoff,
+    connect_after: Option<Instant>,
 }
 
 impl CallSender {
-    async fn run(mut self) {
-        let (mut backoff, mut connect_after, mut current) = (Backoff::reconnecting(), None, None);
-        loop {
-            if self.next.is_none() {
-                let Some(call) = self.calls.recv().await else { return };
-                self.next = Some(call);
-            }
-            let connection = match current.take().filter(|old| self.may_use(old)) {
+    /// Runs until no call waits.
+    async fn run(&mut self) {
+        while lock(&self.calls).keeps_sender(1) {
+            let connection = match self.connection.take().filter(|old| self.may_use(old)) {
                 Some(connection) => Ok(connection),
                 None => {
-                    if let Some(time) = connect_after.take() {
+                    if let Some(time) = self.connect_after.take() {
                         sleep_until(time).await;
                     }
                     self.search.connect(None).await
@@ -149,17 +181,18 @@ impl CallSender {
                         if answered.is_ok() && self.kind == CallKind::Heartbeat {
                             self.search.confirm(&mut connection).await;
                         }
-                        current = Some(connection);
-                        backoff.reset();
+                        self.connection = Some(connection);
+                        self.backoff.reset();
                         continue;
                     }
                 },
                 Err(error) => Some(error.cause),
             };
-            connect_after = Some(Instant::now() + backoff.next());
+            self.connect_after = Some(Instant::now() + self.backoff.next());
             // Otherwise each of the queued calls would wait for its own timeout, one after the other.
             if let Some(cause) = failure {
-                from_fn(|| self.take_call()).for_each(|call| call.fail_unsent(&cause));
+                let waiting = take(&mut lock(&self.calls).waiting);
+                waiting.into_iter().for_each(|call| call.fail_unsent(&cause));
             }
         }
     }
@@ -169,30 +202,18 @@ impl CallSender {
         !connection.is_closed() && (self.kind == CallKind::Heartbeat || self.search.is_current(connection))
     }
 
-    fn take_call(&mut self) -> Option<QueuedCall> {
-        from_fn(|| self.next.take().or_else(|| self.calls.try_recv().ok())).find(|call| !call.is_abandoned())
-    }
-
     /// Sends the next call, along with the transactions that follow it.
     async fn send(&mut self, connection: &PostgresConnection) -> Result<(), Cause> {
-        let (mut batch, mut callers) = (TransactBatch::default(), Vec::new());
-        while let Some(call) = self.take_call() {
-            match call {
-                QueuedCall::Transact(request, reply) if batch.has_room_for(&request) => {
-                    batch.push(request);
-                    callers.push(reply);
-                }
-                QueuedCall::Step(step, request, reply) if callers.is_empty() => {
-                    let result = self.perform(connection, step, &request.to_string()).await;
-                    let failure = result.as_ref().err().map(|error| error.cause.clone());
-                    drop(reply.send(result));
-                    return failure.map_or(Ok(()), Err);
-                }
-                call => {
-                    self.next = Some(call);
-                    break;
-                }
-            }
+        let CallGroup {
+            step,
+            mut batch,
+            callers,
+        } = lock(&self.calls).fill(CallGroup::default());
+        if let Some((step, request, reply)) = step {
+            let result = self.perform(connection, step, &request.to_string()).await;
+            let failure = result.as_ref().err().map(|error| error.cause.clone());
+            drop(reply.send(result));
+            return failure.map_or(Ok(()), Err);
         }
         if callers.is_empty() {
             return Ok(());

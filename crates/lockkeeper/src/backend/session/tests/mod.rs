@@ -1,4 +1,3 @@
 //! Tests of what lies below the engine.
 
 mod contract;
-mod grouping;

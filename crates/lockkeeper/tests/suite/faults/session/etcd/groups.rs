@@ -12,10 +12,10 @@ use super::access::{assert_denied, with_user};
 use super::*;
 use crate::fixture::{PATIENCE, Site};
 
-/// So many concurrent calls are sent alone.
-const ALONE: u64 = 8;
+/// Further calls wait for a reply to one of so many requests.
+const SENDERS: u64 = 8;
 
-/// The calls after those fit into one group.
+/// They fit into one group.
 const CALLERS: usize = 40;
 
 /// The caller whose name is busy or broken.
@@ -137,22 +137,31 @@ fn revisions(site: &Site) -> Vec<String> {
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     let site = Site::on(Store::Etcd).await;
     let keeper = site.relayed(LASTING).await;
-    let lose_replies_at = async |entries: usize| {
-        wait_until("the requests", PATIENCE, async || revisions(&site).len() == entries).await;
-        let transactions = BTreeSet::from_iter(revisions(&site)).len();
+    // Returns whether the lost replies included that of a group.
+    let lose_grants = async || {
+        let is_stuck = |stored: Vec<String>| {
+            stored.len() == CALLERS - 1 || BTreeSet::from_iter(stored).len() as u64 >= SENDERS - 1
+        };
+        wait_until("the grants", PATIENCE, async || is_stuck(revisions(&site))).await;
+        let stored = revisions(&site);
         site.lose_replies();
-        transactions
+        BTreeSet::from_iter(&stored).len() < stored.len()
+    };
+    let lose_releases = async || {
+        wait_until("a release", PATIENCE, async || revisions(&site).len() < CALLERS - 1).await;
+        site.lose_replies();
     };
     wait_until("a lost group", PATIENCE, async || {
         let names = new_names();
         let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
         site.relay.hold_replies();
-        let (results, transactions) = tokio::join!(join_all(names.iter().map(lock)), lose_replies_at(CALLERS - 1));
+        let (results, was_grouped) = tokio::join!(join_all(names.iter().map(lock)), lose_grants());
         let guards = unwrap_all(results);
         assert_eq!(revisions(&site).len(), CALLERS - 1);
         site.relay.hold_replies();
-        tokio::join!(unlock_all(guards), lose_replies_at(0));
-        transactions < CALLERS / 2
+        tokio::join!(unlock_all(guards), lose_releases());
+        assert_eq!(revisions(&site), [""; 0]);
+        was_grouped
     })
     .await;
 }
@@ -166,14 +175,14 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     relay.hold_requests();
     tokio::select! {
         results = try_lock_all(&keeper, &names) => panic!("{results:?}"),
-        () = wait_until("the requests", PATIENCE, async || relay.held_bytes() > CALLERS * 200) => {}
+        () = wait_until("the requests", PATIENCE, async || relay.held_bytes() > SENDERS as usize * 200) => {}
     }
     relay.strand();
     let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
     unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
     let handled = transactions_with(&server, "").await;
     relay.release();
-    let have_arrived = async || transactions_with(&server, "").await >= handled + ALONE;
+    let have_arrived = async || transactions_with(&server, "").await > handled;
     wait_until("the late transactions", PATIENCE, have_arrived).await;
     assert_eq!(stored_keys(&server, "row"), [""; 0]);
 }

@@ -1,9 +1,8 @@
-//! Merges the concurrent requests of one keeper for the permits of a semaphore.
+//! The [group](super::grouping) of one keeper's concurrent requests for the permits of a semaphore.
 //!
 //! Each snapshot lists all permits, and callers that saw the same free permits would all add their own. So a keeper has
 //! one such transaction in flight for each name. The changes that arrive meanwhile share the next one, and its snapshot.
 
-use std::collections::VecDeque;
 use std::slice::from_ref;
 use std::sync::Arc;
 
@@ -11,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use super::contender::ReplySender;
+use super::grouping::{Group, Grouping};
 use super::snapshot::Snapshot;
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session, SessionFuture};
 use super::{SessionEngine, reply_of};
@@ -20,7 +20,7 @@ use crate::base::{lock, task};
 use crate::engine::StepError;
 
 /// The changes that wait for a transaction. A name is listed while its task runs.
-pub(super) type MergeQueues = HashMap<Name, VecDeque<PendingChange>>;
+pub(super) type MergeQueues = HashMap<Name, Grouping<PendingChange>>;
 
 /// Whether a change was applied, and the name's snapshot. A change that only removes entries may get none.
 pub(super) type MergedReply = (bool, Arc<[Snapshot]>);
@@ -52,18 +52,17 @@ impl SessionEngine {
         free: usize,
     ) -> SessionFuture<'static, MergedReply> {
         let (session, (reply, committed)) = (Arc::clone(session), oneshot::channel());
-        let start = |name: &Name| {
-            task::spawn(&self.runtime, self.shared().send_merged(name.clone()));
-            VecDeque::new()
-        };
-        let mut queues = lock(&self.merge_queues);
-        let queue = queues.entry(change.name.clone()).or_insert_with_key(start);
-        queue.push_back(PendingChange {
+        let (name, mut queues) = (change.name.clone(), lock(&self.merge_queues));
+        let queue = queues.entry(name.clone()).or_insert_with(Grouping::new);
+        let pending = PendingChange {
             session,
             change,
             free,
             reply,
-        });
+        };
+        if queue.push(pending, 1) {
+            task::spawn(&self.runtime, self.shared().send_merged(name));
+        }
         reply_of(committed)
     }
 
@@ -78,26 +77,25 @@ impl SessionEngine {
     fn next_transaction(&self, name: &Name) -> Option<MergedTransaction> {
         let mut queues = lock(&self.merge_queues);
         let queue = queues.get_mut(name)?;
-        let Some(first) = queue.front() else {
+        if !queue.keeps_sender(1) {
             queues.remove(name);
             return None;
-        };
-        let mut transaction = MergedTransaction {
-            session: Arc::clone(&first.session),
+        }
+        let transaction = MergedTransaction {
+            session: Arc::clone(&queue.waiting.front()?.session),
             change: NameChange {
                 may_lag: true,
                 ..NameChange::of(name)
             },
             callers: Vec::new(),
         };
-        while queue.front().is_some_and(|next| transaction.has_room_for(next)) {
-            transaction.add(queue.pop_front()?);
-        }
-        Some(transaction)
+        Some(queue.fill(transaction))
     }
 }
 
-impl MergedTransaction {
+impl Group for MergedTransaction {
+    type Call = PendingChange;
+
     fn has_room_for(&self, next: &PendingChange) -> bool {
         let (own, other) = (writes(&self.change), writes(&next.change));
         let versions = self.change.if_record.zip(next.change.if_record);
@@ -125,7 +123,9 @@ impl MergedTransaction {
         }
         self.callers.push((reply, is_included));
     }
+}
 
+impl MergedTransaction {
     async fn send(self) {
         let Self {
             session,
