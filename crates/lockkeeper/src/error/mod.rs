@@ -45,9 +45,9 @@ pub enum Error {
     /// The lock was still held, there were too few permits, the latch was still closed, or the barrier still lacked
     /// participants.
     ///
-    /// This error is also returned if the server had been silent for less than 250 ms, which is too short to call it
-    /// unreachable. A waiter sends few requests, so it may also miss a freeze in about the last three seconds. The
-    /// error thus describes the last known state. After a wait of a few milliseconds, no state may be known at all.
+    /// This error is also returned if the server was busy with other calls, or silent too briefly to call it
+    /// unreachable. A waiter sends few requests, so it may also miss a freeze in the last few seconds. The error thus
+    /// describes the last known state. After a short wait, or behind a burst of callers, no state may be known at all.
     #[error("timed out after {:?} waiting for \"{name}\"{}", rounded(*waited), holder_suffix(held_by.as_deref()))]
     TimedOut {
         /// The object's name, with control characters escaped.

@@ -108,6 +108,19 @@ async fn every_try_on_a_free_name_succeeds_and_delays_no_release(family: Family)
 }
 
 #[test(paused, model = FAMILIES)]
+async fn a_burst_of_unlocks_delays_no_renewal(family: Family) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, _] = keepers(&network, family).await;
+    let tries = join_all(tries(&keeper, "row")).await;
+    let unrelated = unrelated_hold(&keeper).await;
+    let unlocks = Vec::from_iter(tries.into_iter().map(|tried| spawn(tried.unwrap().0.unwrap().unlock())));
+    stays_held(&unrelated, secs(20)).await;
+    for unlocked in join_all(unlocks).await {
+        assert_eq!(unlocked.unwrap(), Ok(Unlocked::Freed));
+    }
+}
+
+#[test(paused, model = FAMILIES)]
 async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, _] = keepers(&network, family).await;

@@ -212,33 +212,3 @@ async fn a_busy_zookeeper_is_not_mistaken_for_another_program() {
         }
     }
 }
-
-/// The replies come in waves, so the last callers wait in the client for several response limits.
-#[test(long, multi_thread)]
-async fn a_burst_of_waiters_on_etcd_is_not_taken_for_an_outage() {
-    const BURST: usize = 1_000;
-    let site = Site::on(Store::Etcd).await;
-    let builder = Keeper::builder().unreachable_after(Duration::from_secs(3));
-    let (keeper, other) = (builder.connect(&site.relayed_url()).await.unwrap(), site.keeper().await);
-    let _guard = other.fair_mutex("hot").lock().await.unwrap();
-    site.relay.hold_replies();
-    let mut waiters = JoinSet::new();
-    for _ in 0..BURST {
-        let mutex = keeper.fair_mutex("hot");
-        waiters.spawn(async move { mutex.lock().await.map(drop) });
-    }
-    let waves = async {
-        for _ in 0..25 {
-            sleep(Duration::from_millis(200)).await;
-            site.relay.release();
-            sleep(Duration::from_millis(1)).await;
-            site.relay.hold_replies();
-        }
-        site.relay.release();
-        has_waiters(&other, BURST).await;
-    };
-    tokio::select! {
-        ended = waiters.join_next() => panic!("{ended:?}"),
-        () = waves => {}
-    }
-}

@@ -1,6 +1,7 @@
 //! What is particular to etcd.
 
 mod access;
+mod bursts;
 mod cooldowns;
 mod groups;
 mod keys;
