@@ -240,20 +240,26 @@ impl Attempt {
     ) -> AttemptOutcome {
         let name = &self.step.target.name;
         let server = core.server_of(name);
-        let error = match core
-            .patiently(name, "answer", patience, server.slot(class, core.closes()))
-            .await
-        {
+        let turn = async {
+            match server.free_slot(class) {
+                Some(slot) => Ok(Some(slot)),
+                None => {
+                    let slot = server.slot(class, core.closes());
+                    let slot = core.patiently(name, "answer", patience, slot).await?;
+                    // Slots also become free when requests time out. One more request could then only be abandoned.
+                    core.check_patience(name, "answer", patience, core.clock_now())?;
+                    Ok(slot)
+                }
+            }
+        };
+        let error = match turn.await {
             Ok(Some(_slot)) => return self.run(core, &server, Lane::Background, patience).await,
             Ok(None) => StepError::not_sent("the keeper is closed"),
             Err(error) => error,
         };
         let answered = core.last_answer(&server);
-        AttemptOutcome::Failed(FailureStreak::of(
-            error,
-            patience.after_answer(answered).since,
-            answered,
-        ))
+        let since = patience.after_answer(answered).since;
+        AttemptOutcome::Failed(FailureStreak::of(error, since, answered))
     }
 
     /// Sends the request, and retries transient failures. The `patience` may have begun while the attempt was queued.

@@ -132,8 +132,10 @@ impl ServerHealth {
             error: None,
         });
         (trouble.since, trouble.until) = (trouble.since.min(since), trouble.until.max(until));
-        if let Some(error) = error {
-            (trouble.error.get_or_insert_with(|| error.clone())).follow_with(error.clone());
+        match error {
+            Some(error) => (trouble.error.get_or_insert_with(|| error.clone())).follow_with(error.clone()),
+            // A server that has fallen silent no longer refuses.
+            None => drop(trouble.error.take_if(|earlier| earlier.silence().is_none())),
         }
     }
 

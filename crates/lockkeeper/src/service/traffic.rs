@@ -1,8 +1,8 @@
 //! The requests of one keeper to each server: how many are in flight, and whether they are answered.
 //!
 //! Sent all at once, a burst would delay the renewals behind it. Its own requests would time out too, and each retry
-//! would lengthen the delay. So acquires and clean-up have limits, and the rest of a burst waits in the client.
-//! Renewals, heartbeats and unlocks have none. Each shard has its own limits, so a silent one delays no other.
+//! would lengthen the delay. So acquires and releases have separate limits, and the rest of a burst waits in the
+//! client. Renewals and heartbeats have none. Each shard has its own limits, so a silent one delays no other.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -19,8 +19,8 @@ use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::engine::{Answer, Cause, Engine, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
 
-/// How many attempts of one [`RequestClass`] are in flight. That fills several batches or groups.
-const MAX_ATTEMPTS: usize = 128;
+/// How many attempts or unlocks of one [`RequestClass`] are in flight. That fills several batches or groups.
+const MAX_CALLS: usize = 128;
 
 /// How many clean-up requests of one [`RequestClass`] are in flight.
 const MAX_CLEAN_UPS: usize = 256;
@@ -39,10 +39,13 @@ pub(super) enum RequestClass {
     Overflow,
     /// The attempts of dispatchers, which may keep a queue entry alive or pick up a grant.
     Waiter,
-    /// The releases of dropped guards. Other processes may be waiting for these.
+    /// Unlocks in the callers' own futures. As with direct attempts, nothing waits for their slots.
+    Unlock,
+    /// The unlocks beyond that limit, and the releases of dropped guards. Other processes may be waiting for these.
     HoldCleanUp,
     /// The revocations of abandoned attempts.
     AttemptCleanUp,
+    /// Releases that are sent again. They must not delay a first one.
     RepeatedCleanUp,
 }
 
@@ -50,7 +53,7 @@ pub(super) enum RequestClass {
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
     /// One for each [`RequestClass`].
-    slots: [Semaphore; 6],
+    slots: [Semaphore; 7],
     /// Apart from `health`, so that an answer takes no lock.
     answered: AtomicMoment,
     health: Mutex<ServerHealth>,
@@ -61,9 +64,9 @@ pub(super) struct ServerTraffic {
 
 impl Default for ServerTraffic {
     fn default() -> Self {
-        let (attempts, clean_ups) = (MAX_ATTEMPTS, MAX_CLEAN_UPS);
+        let (calls, clean_ups) = (MAX_CALLS, MAX_CLEAN_UPS);
         Self {
-            slots: [attempts, attempts, attempts, clean_ups, clean_ups, clean_ups].map(Semaphore::new),
+            slots: [calls, calls, calls, calls, clean_ups, clean_ups, clean_ups].map(Semaphore::new),
             answered: AtomicMoment::default(),
             health: Mutex::new(ServerHealth::new()),
             backlog: AtomicUsize::new(0),
@@ -216,13 +219,24 @@ impl Core {
             if let Some(output) = self.timeout_at(end, &mut work).await {
                 return Ok(output);
             }
-            let later = patience.after_answer(self.last_answer(&self.server_of(name)));
-            if later.end() <= end {
-                let cause = Cause::no_reply(missing, &self.settings.servers, end.since(later.since));
-                let error = StepError::none(cause);
-                return Err(self.outage(name, Some(&error), patience.since).unwrap_or(error));
-            }
-            end = later.end();
+            end = self.check_patience(name, missing, patience, end)?;
         }
+    }
+
+    /// Returns the end of the patience, or the error of [`patiently`](Self::patiently) if that is not after `now`.
+    pub(super) fn check_patience(
+        &self,
+        name: &Name,
+        missing: &str,
+        patience: Patience,
+        now: Moment,
+    ) -> Result<Moment, StepError> {
+        let later = patience.after_answer(self.last_answer(&self.server_of(name)));
+        if now < later.end() {
+            return Ok(later.end());
+        }
+        let silence = later.end().since(later.since);
+        let error = StepError::none(Cause::no_reply(missing, &self.settings.servers, silence));
+        Err(self.outage(name, Some(&error), patience.since).unwrap_or(error))
     }
 }

@@ -10,9 +10,12 @@ use tokio::time::sleep;
 
 use crate::fixture::{Bed, ROUND_TRIP, acquires, ms, secs, spawn, timed};
 
-const BURST: usize = 5_000;
+/// It takes the server longer than a response limit.
+const BURST: usize = 1_000;
 
-/// The burst thus needs longer than a response limit, and than the patience of a call without a limit.
+/// It also outlasts the patience of a call without a limit.
+const LARGE_BURST: usize = 5_000;
+
 const SERVICE_TIME: Duration = ms(3);
 
 /// Enough for the requests that a keeper has in flight.
@@ -25,6 +28,15 @@ enum Family {
 }
 
 const FAMILIES: [Family; 2] = [Family::Redis, Family::Session];
+
+fn bursts_of(count: usize) -> [(Family, usize); 2] {
+    FAMILIES.map(|family| (family, count))
+}
+
+/// Longer than the server needs for `count` requests.
+fn time_for(count: usize) -> Duration {
+    SERVICE_TIME * u32::try_from(count).unwrap() + secs(5)
+}
 
 /// Two keepers of one slow server.
 async fn keepers(network: &Network, family: Family) -> [Keeper; 2] {
@@ -61,24 +73,24 @@ async fn stays_held(guard: &MutexGuard, length: Duration) {
     }
 }
 
-/// Tries [`BURST`] free names, each in a task that returns its guard and how long it took.
-fn tries(keeper: &Keeper, prefix: &str) -> Vec<JoinHandle<(Result<MutexGuard, Error>, Duration)>> {
-    let mutexes = (0..BURST).map(|number| keeper.mutex(format!("{prefix}{number}")).lease(Lease::fixed(secs(600))));
+/// Tries free names, each in a task that returns its guard and how long it took.
+fn tries(keeper: &Keeper, prefix: &str, count: usize) -> Vec<JoinHandle<(Result<MutexGuard, Error>, Duration)>> {
+    let mutexes = (0..count).map(|number| keeper.mutex(format!("{prefix}{number}")).lease(Lease::fixed(secs(600))));
     let tries = mutexes.map(|mutex| spawn(async move { timed(mutex.try_lock()).await }));
     tries.collect()
 }
 
 /// The waiters use a hundred names, because the models copy a whole queue for each request.
-#[test(paused, model = FAMILIES)]
-async fn fair_waiters_queue_and_an_unrelated_hold_stays_held(family: Family) {
+#[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
+async fn fair_waiters_queue_and_an_unrelated_hold_stays_held((family, count): (Family, usize)) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
     let name = |number: usize| format!("hot{}", number % 100);
     let held = join_all((0..100).map(async |number| other.fair_mutex(name(number)).lock().await.unwrap())).await;
     let unrelated = unrelated_hold(&keeper).await;
-    let mutexes = (0..BURST).map(|number| keeper.fair_mutex(name(number)));
+    let mutexes = (0..count).map(|number| keeper.fair_mutex(name(number)));
     let waiters = Vec::from_iter(mutexes.map(|mutex| spawn(async move { mutex.lock().await?.unlock().await })));
-    stays_held(&unrelated, secs(40)).await;
+    stays_held(&unrelated, time_for(count * 2)).await;
     assert_eq!(waiters.iter().filter(|waiter| waiter.is_finished()).count(), 0);
     drop(held);
     for ended in timed(join_all(waiters)).await.0 {
@@ -87,34 +99,34 @@ async fn fair_waiters_queue_and_an_unrelated_hold_stays_held(family: Family) {
     assert_eq!(unrelated.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(paused, model = FAMILIES)]
-async fn every_try_on_a_free_name_succeeds_and_delays_no_release(family: Family) {
+#[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
+async fn every_try_on_a_free_name_succeeds_and_delays_no_release((family, count): (Family, usize)) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, _] = keepers(&network, family).await;
     let (unrelated, released) = (unrelated_hold(&keeper).await, keeper.mutex("released").lock().await);
-    let tries = tries(&keeper, "row");
+    let tries = tries(&keeper, "row", count);
     sleep(ms(100)).await;
     let (unlocked, took) = timed(released.unwrap().unlock()).await;
-    let (tries, ()) = tokio::join!(join_all(tries), stays_held(&unrelated, secs(20)));
+    let (tries, ()) = tokio::join!(join_all(tries), stays_held(&unrelated, time_for(count)));
     let guards = Vec::from_iter(tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
-    assert_eq!(guards.len(), BURST);
+    assert_eq!(guards.len(), count);
     assert!(
         unlocked == Ok(Unlocked::Freed) && took < SHORT_QUEUE,
         "{unlocked:?}, {took:?}"
     );
     // The clean-up is a burst too.
     drop(guards);
-    stays_held(&unrelated, secs(20)).await;
+    stays_held(&unrelated, time_for(count)).await;
 }
 
-#[test(paused, model = FAMILIES)]
-async fn a_burst_of_unlocks_delays_no_renewal(family: Family) {
+#[test(paused, model = bursts_of(BURST * 3 / 2), long = bursts_of(LARGE_BURST))]
+async fn a_burst_of_unlocks_delays_no_renewal((family, count): (Family, usize)) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, _] = keepers(&network, family).await;
-    let tries = join_all(tries(&keeper, "row")).await;
+    let tries = join_all(tries(&keeper, "row", count)).await;
     let unrelated = unrelated_hold(&keeper).await;
     let unlocks = Vec::from_iter(tries.into_iter().map(|tried| spawn(tried.unwrap().0.unwrap().unlock())));
-    stays_held(&unrelated, secs(20)).await;
+    stays_held(&unrelated, time_for(count)).await;
     for unlocked in join_all(unlocks).await {
         assert_eq!(unlocked.unwrap(), Ok(Unlocked::Freed));
     }
@@ -125,7 +137,7 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, _] = keepers(&network, family).await;
     network.freeze(0);
-    let tries = tries(&keeper, "row");
+    let tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
     let (limited, unlimited) = (keeper.mutex("limited").wait(ms(700)), keeper.mutex("unlimited"));
     let (limited, unlimited) = tokio::join!(timed(limited.lock()), timed(unlimited.lock()));
@@ -140,13 +152,13 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
 async fn a_time_limit_covers_the_queue_and_leaves_nothing_behind(family: Family) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
-    let _tries = tries(&keeper, "row");
+    let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
-    let (ended, took) = timed(keeper.mutex("last").wait(secs(3)).lock()).await;
+    let (ended, took) = timed(keeper.mutex("last").wait(ms(2_500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
-    assert_eq!(took, secs(3));
-    sleep(secs(15)).await;
-    other.mutex("last").try_lock().await.unwrap();
+    assert_eq!(took, ms(2_500));
+    sleep(time_for(BURST)).await;
+    drop(other.mutex("last").try_lock().await.unwrap());
 }
 
 #[test(paused)]
@@ -160,7 +172,7 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
     let client = bed.client_with(Keeper::builder(), options);
     let is_silent = Matcher::any().when(|call| call.names.iter().any(|name| name.starts_with("silent")));
     client.link.on(is_silent).black_hole();
-    let silent = tries(&client, "silent");
+    let silent = tries(&client, "silent", BURST);
     // The later rounds meet the clean-up of the tries.
     for _ in 0..10 {
         sleep(ms(300)).await;
@@ -198,8 +210,10 @@ async fn a_try_is_repeated_while_the_server_answers_others() {
         .await
         .unwrap();
     client.link.on(acquires("a")).times(1).black_hole();
-    client.mutex("a").try_lock().await.unwrap();
+    drop(client.mutex("a").try_lock().await.unwrap());
     client.link.on(acquires("b")).black_hole();
     let (ended, took) = timed(client.mutex("b").try_lock()).await;
-    assert_eq!((ended.unwrap_err().is_unreachable(), took), (true, secs(10)));
+    assert!(ended.unwrap_err().is_unreachable());
+    // It does not sleep for a retry that would come too late.
+    assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
 }

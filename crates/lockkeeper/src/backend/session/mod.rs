@@ -244,8 +244,9 @@ impl SessionEngine {
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         let reply = self.within(limit, reply).await?;
-        // A contender notes its own replies, because it answers some steps without one.
-        if !matches!(reply, Reply::Acquired(_) | Reply::Released(_)) {
+        // A contender notes its own replies, because it answers some steps without one. An inspection proves nothing,
+        // because a store that cannot commit may still answer it.
+        if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
             self.note_reply();
         }
         Ok(reply)

@@ -7,12 +7,13 @@ use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::token::Token;
-use crate::engine::{Lane, Release, Released, Renewed};
+use crate::engine::{Lane, Release, Released, Renewed, StepError};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
 use crate::service::outage::Patience;
 use crate::service::retry::ask_until;
+use crate::service::traffic::RequestClass;
 use crate::service::{Core, OnDrop};
 
 /// One caller's use of a hold. Re-entrant guards share it.
@@ -139,33 +140,27 @@ impl Drop for GuardInner {
 impl WaitQueue {
     /// Releases a hold that has ended locally, and waits for the reply.
     ///
-    /// If the request fails or the future is dropped, a revocation takes over.
+    /// If the request fails or the future is dropped, a revocation takes over. So it does in a burst of unlocks.
     async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
-        let core = &self.core;
-        let in_flight = core.releases.begin(&self.target);
-        let cancelled = OnDrop::new(|| self.release_in_background(hold));
+        let (core, server) = (&self.core, self.core.server_of(&self.target.name));
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
-        let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
-        let step = hold.release_step().into();
-        let answer = core
-            .send::<Release>(Lane::Foreground, &self.target.name, step, limit)
-            .await;
-        cancelled.disarm();
-        let released = match answer {
-            Ok(answer) => {
-                self.released(Some(answer.reply));
-                if answer.open_for.is_some() {
-                    self.revoke_released(hold, &answer);
-                }
-                answer.reply
-            }
+        let in_flight = core.releases.begin(&self.target);
+        let sent = match server.free_slot(RequestClass::Unlock) {
+            Some(_slot) => self.release_directly(hold, deadline).await.map_err(Some),
+            None => Err(None),
+        };
+        let released = match sent {
+            Ok(released) => released,
             Err(error) => {
-                let first_reply = self.release_again(hold, &error);
+                let first_reply = self.release_for_caller(hold, error.as_ref());
                 // The revocation has registered its own release.
                 drop(in_flight);
                 let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
-                    let detail = error.into_error("releasing", &self.target).to_string();
+                    let detail = match error {
+                        Some(error) => error.into_error("releasing", &self.target).to_string(),
+                        None => format!("the release of \"{}\" was not confirmed in time", self.target.name),
+                    };
                     return Err(Error::OutcomeUnknown { detail });
                 };
                 released
@@ -177,5 +172,21 @@ impl WaitQueue {
             Released::Unclear => Ok(Unlocked::Ended),
             Released::NotThere => Err(Error::GONE),
         }
+    }
+
+    /// Sends the release once, from the caller's future.
+    async fn release_directly(self: &Arc<Self>, hold: &Hold, deadline: Moment) -> Result<Released, StepError> {
+        let (core, name) = (&self.core, &self.target.name);
+        let cancelled = OnDrop::new(|| self.release_in_background(hold));
+        let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
+        let step = hold.release_step().into();
+        let answer = core.send::<Release>(Lane::Foreground, name, step, limit).await;
+        cancelled.disarm();
+        let answer = answer?;
+        self.released(Some(answer.reply));
+        if answer.open_for.is_some() {
+            self.revoke_released(hold, &answer);
+        }
+        Ok(answer.reply)
     }
 }

@@ -22,17 +22,19 @@ use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
 
 impl WaitQueue {
-    /// Repeats a release that has failed. Returns the receiver of the first reply.
-    pub(super) fn release_again(
+    /// Takes over an unlock that has `failed`, or was not sent. Returns the receiver of the first reply.
+    pub(super) fn release_for_caller(
         self: &Arc<Self>,
         hold: &Hold,
-        error: &StepError,
+        failed: Option<&StepError>,
     ) -> oneshot::Receiver<Option<Released>> {
         let (caller, first_reply) = oneshot::channel();
         let mut revocation = Revocation::of_hold(self, hold).in_order();
-        revocation.may_have_released = error.effect == Effect::Possible;
+        if let Some(error) = failed {
+            revocation.may_have_released = error.effect == Effect::Possible;
+            self.core.meters.count(Counted::Revocation);
+        }
         revocation.caller = Some(caller);
-        self.core.meters.count(Counted::Revocation);
         revocation.start();
         first_reply
     }

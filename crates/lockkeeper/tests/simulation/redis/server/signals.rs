@@ -35,7 +35,8 @@ async fn pass(guard: MutexGuard, waiting: Waiting) -> Duration {
 /// has missed. From redisson/redisson#1763.
 #[test(paused, model = LAYOUTS)]
 async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
-    for count in [1, 200] {
+    // A larger number would exceed the attempts that a keeper has in flight, and need another round trip.
+    for count in [1, 128] {
         let bed = Bed::new(layout);
         let (holder, waiter) = (bed.client(), bed.client());
         let names = Vec::from_iter((0..count).map(|number| format!("gap{number}")));
