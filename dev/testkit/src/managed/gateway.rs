@@ -125,7 +125,9 @@ impl Router {
             _ => return,
         };
         let original = String::from_utf8_lossy(source).into_owned();
-        let mut rewritten = original.replace("= call('TIME')", &format!("= {INTEGER_TIME}"));
+        let mut rewritten = original
+            .replace("= pcall('TIME')", &format!("= {INTEGER_TIME}"))
+            .replace("redis.acl_check_cmd", "nil");
         if !original.starts_with("--!df flags=allow-undeclared-keys") {
             for call in ["redis.call", "redis.pcall"] {
                 rewritten = rewritten.replace(&format!("= {call}\n"), &format!("= ({DECLARED_ONLY})({call})\n"));

@@ -28,6 +28,7 @@ pub enum Restriction {
     /// The user may not run these commands.
     Forbidden(&'static [&'static str]),
     /// As on Dragonfly, `TIME` replies with integers, and a script must declare its keys or ask for an exception.
+    /// It cannot ask for its permissions either.
     Dragonfly,
 }
 

@@ -171,7 +171,7 @@ async fn write_back_token(
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(&call.quorum);
     for node in 0..call.quorum.nodes.len() {
-        if grants.has_reached(node, token) {
+        if grants.has_granted(node, token) {
             tally.set(node, NodeOutcome::Done);
             continue;
         }

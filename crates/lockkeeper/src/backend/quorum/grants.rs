@@ -46,9 +46,9 @@ impl NodeGrants {
         }
     }
 
-    /// Whether a node has granted at least this token, and so will grant only higher ones.
-    pub(super) fn has_reached(&self, node: usize, token: u64) -> bool {
-        self.tokens.iter().any(|&(granted, by)| by == node && granted >= token)
+    /// Whether a node has granted this very token. A higher one may stem from a wrong key that somebody will remove.
+    pub(super) fn has_granted(&self, node: usize, token: u64) -> bool {
+        self.tokens.contains(&(token, node))
     }
 
     /// Enters the nodes that granted into the tally of a round that has failed.

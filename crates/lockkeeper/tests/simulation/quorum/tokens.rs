@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use lockkeeper::simulation::ModelServer;
 use lockkeeper::{NodeOutcome, Refusal, Unlocked};
+use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS, THREE, assert_outage, outcomes, write_backs};
-use crate::fixture::{Bed, Client, acquires, ms, secs, timed};
+use crate::fixture::{Bed, Client, ROUND_TRIP, acquires, ms, secs, timed};
 
 const DAY: Duration = secs(86_400);
 
@@ -22,6 +23,8 @@ fn token_in(bed: &Bed, lead: Duration) -> u64 {
 async fn lock_once(client: &Client, name: &str) -> u64 {
     let guard = client.mutex(name).try_lock().await.unwrap();
     let token = guard.token().get();
+    // The token reaches the nodes that the majority did not wait for.
+    sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
     token
 }

@@ -19,29 +19,29 @@ pub(crate) const PRIORITY_LUA: LuaLibrary = library!("priority.lua", PRIORITY_PO
 
 /// What a caller has to do with priorities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum PriorityRole {
     /// A caller that does not wait for signals has no share in the race.
     Outside,
     Waiting,
     Starving(Starving),
 }
 
-fn standing(step: &Acquire) -> Standing {
+fn role_of(step: &Acquire) -> PriorityRole {
     match step.starving {
-        _ if step.queue_entry().is_some() => Standing::Waiting,
-        Some(starving) => Standing::Starving(starving),
-        None if step.yields => Standing::Waiting,
-        None => Standing::Outside,
+        _ if step.queue_entry().is_some() => PriorityRole::Waiting,
+        Some(starving) => PriorityRole::Starving(starving),
+        None if step.yields => PriorityRole::Waiting,
+        None => PriorityRole::Outside,
     }
 }
 
 /// The argument `terms` of `check_priority`.
 #[cfg(feature = "redis")]
 pub(crate) fn priority_terms(step: &Acquire) -> String {
-    match standing(step) {
-        Standing::Outside => String::new(),
-        Standing::Waiting => "0".to_owned(),
-        Standing::Starving(Starving { id, waited }) => format!("{id} {waited}"),
+    match role_of(step) {
+        PriorityRole::Outside => String::new(),
+        PriorityRole::Waiting => "0".to_owned(),
+        PriorityRole::Starving(Starving { id, waited }) => format!("{id} {waited}"),
     }
 }
 
@@ -49,11 +49,11 @@ pub(crate) fn priority_terms(step: &Acquire) -> String {
 ///
 /// A free object is refused during the turn of another process. A starving caller that was refused claims the priority.
 pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, refusal: Option<Busy>) -> Option<Busy> {
-    let starving = match standing(step) {
+    let starving = match role_of(step) {
         _ if !store.has_timed_turns => return refusal,
-        Standing::Outside => return refusal,
-        Standing::Waiting => None,
-        Standing::Starving(starving) => Some(starving),
+        PriorityRole::Outside => return refusal,
+        PriorityRole::Waiting => None,
+        PriorityRole::Starving(starving) => Some(starving),
     };
     match refusal {
         Some(busy) if starving.is_some_and(|starving| claim(store, step, starving)) => Some(Busy {

@@ -123,7 +123,7 @@ async fn server_states_have_distinct_errors() {
 async fn a_server_busy_with_somebodys_script_is_not_ready() {
     let stage = Stage::new().await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
-    stage.ask::<()>(&["CONFIG", "SET", "busy-reply-threshold", "50"]).await;
+    stage.ask::<()>(&["CONFIG", "SET", "lua-time-limit", "50"]).await;
     let mut connection = stage.server.connection().await;
     let endless = tokio::spawn(async move {
         let script = redis::cmd("EVAL").arg("while true do end").arg(0).to_owned();

@@ -1,15 +1,16 @@
 //! Runs a step once for each command of its script, with that command forbidden. Nothing half-written may stay.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Value, cmd};
 
+use super::super::PATIENCE;
 use crate::backend::recipes::samples::{self, WINDOW};
-use crate::backend::recipes::script::ScriptCall;
+use crate::backend::recipes::script::{ScriptCall, words_of};
 use crate::backend::redis::connection::batching::BatchKind;
 use crate::backend::redis::inspect::inspect_call;
 use crate::base::lock;
@@ -40,6 +41,9 @@ end
 table.sort(lines)
 return lines";
 
+/// Valkey adds up to a millisecond to a stopped clock, so the scripts are made to round their time down.
+const ROUNDED_TIME: (&str, &str) = ("local now =", "time[2] = time[2] - time[2] % 1000\nlocal now =");
+
 /// The scripts do without these. The keys may then differ, because no waiter is known to listen.
 const OPTIONAL: [&str; 2] = ["publish", "pubsub"];
 
@@ -48,8 +52,8 @@ pub(super) struct Forbidding {
     connection: MultiplexedConnection,
     hashes: [String; 2],
     now: AtomicU64,
-    /// The names of the scripts that have run.
-    pub(super) scripts: Mutex<BTreeSet<&'static str>>,
+    /// The names of the scripts that have run, and their hashes with [`ROUNDED_TIME`].
+    pub(super) scripts: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl Forbidding {
@@ -70,6 +74,11 @@ impl Forbidding {
         let now = self.now.fetch_add(1_000, Ordering::Relaxed) + 1_000;
         assert!(now < WINDOW.use_by, "too many steps");
         server.stop_clock(now);
+        wait_until("the new time", PATIENCE, async || {
+            let (seconds, micros): (u64, u64) = cmd("TIME").query_async(&mut self.connection.clone()).await.unwrap();
+            seconds * 1_000_000 + micros >= now
+        })
+        .await;
         if let Some(kind) = BatchKind::of(step) {
             self.check(kind.call(&[step], WINDOW), true).await;
         }
@@ -88,9 +97,16 @@ impl Forbidding {
         let whole = |command: &String| command.split('|').next().unwrap().to_owned();
         let commands: BTreeSet<_> = script.commands().iter().map(whole).collect();
 
-        if lock(&self.scripts).insert(script.name()) {
-            self.send(vec![script.load_command(false)]).await;
+        if !lock(&self.scripts).contains_key(script.name()) {
+            let source = script.variant(false).0.replace(ROUNDED_TIME.0, ROUNDED_TIME.1);
+            let loaded = self.send(vec![cmd("SCRIPT").arg(("LOAD", source)).take()]).await;
+            lock(&self.scripts).insert(script.name(), redis::from_redis_value_ref(&loaded[0]).unwrap());
         }
+        let words = Vec::from_iter(words_of(&call).skip(2));
+        let call = cmd("EVALSHA")
+            .arg(&lock(&self.scripts)[script.name()])
+            .arg(words)
+            .take();
         let mut requests = vec![copy(0, 1), state()];
         for command in &commands {
             let [forbid, allow] = ['-', '+'].map(|sign| set_user(format!("{sign}{command}")));

@@ -39,7 +39,7 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
 /// Redis does not undo a script that fails halfway. A forbidden `PEXPIRE` once left a lock without expiry.
 #[test(stores)]
 async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
-    needs!(Need::StoppedClock);
+    needs!(Need::CCompiler);
     // The probe runs one command.
     let mut tried = BTreeSet::from(["probe"]);
     for needs in &*OBJECT_NEEDS {
@@ -50,7 +50,7 @@ async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
                 trial.step(step).await;
             }
         }
-        tried.extend(trial.forbidding.unwrap().scripts.into_inner().unwrap());
+        tried.extend(trial.forbidding.unwrap().scripts.into_inner().unwrap().into_keys());
     }
     let all = crate::backend::redis::loading::all();
     assert_eq!(tried, all.iter().map(|script| script.name()).collect());

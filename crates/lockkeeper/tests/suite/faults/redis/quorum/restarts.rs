@@ -29,7 +29,10 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     assert!(counts_in > HOUR / 2 && counts_in <= HOUR, "{counts_in:?}");
     assert_eq!(guard.state(), HoldState::Held);
 
-    bed.servers[1].set_clock(2 * super::DAY_MS);
+    // A day passes.
+    for server in &bed.servers[1..] {
+        server.set_clock(2 * super::DAY_MS);
+    }
     let late = Keeper::connect(&bed.forgetful_url()).await.unwrap();
     let next = late.mutex("a").lease(Lease::fixed(HOUR));
     let next = soon("a node that counts again", next.lock()).await.unwrap();

@@ -167,7 +167,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         "{a}b{c}d",
         "*",
         "lock:{order:1}",
-        "lockkeeper_queue:x",
+        "lockkeeper_queue",
         long.as_str(),
         wide.as_str(),
     ];
