@@ -90,6 +90,7 @@ impl Contender {
         match object {
             Object::Mutex => true,
             Object::FairMutex => matches!(self, Self::Lockkeeper | Self::Redisson),
+            Object::TenMutexes => matches!(self, Self::Lockkeeper),
             Object::Semaphore => matches!(self, Self::Lockkeeper | Self::Redisson | Self::Curator),
         }
     }

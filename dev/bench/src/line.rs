@@ -178,9 +178,21 @@ pub(crate) const LINES: &[Line] = &[
     Line {
         name: "far-one-task",
         title: "0.5 ms away: one task",
-        deployments: SINGLE_SERVERS,
+        deployments: &[Redis, Postgres, Etcd, ZooKeeper],
         delay: ROUND_TRIP,
         figures: &[Rate],
+        ..USUAL
+    },
+    Line {
+        name: "far-ten-names",
+        title: "0.5 ms away: one task, ten names at once",
+        deployments: &[Redis, Postgres, Etcd, ZooKeeper],
+        load: Load {
+            object: Object::TenMutexes,
+            ..USUAL.load
+        },
+        delay: ROUND_TRIP,
+        figures: &[Rate, Requests],
         ..USUAL
     },
     Line {

@@ -27,6 +27,8 @@ pub(crate) struct Load {
 pub(crate) enum Object {
     Mutex,
     FairMutex,
+    /// A multi mutex of ten names.
+    TenMutexes,
     /// A semaphore with [`PERMITS`] leased permits.
     Semaphore,
 }

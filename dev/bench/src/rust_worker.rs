@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use crc::{CRC_16_XMODEM, Crc};
-use lockkeeper::{Keeper, Layout, Mutex, Semaphore};
+use lockkeeper::{Keeper, Layout, MultiLock, Mutex, Semaphore};
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncCommands, IntoConnectionInfo};
@@ -110,6 +110,7 @@ enum Client {
 #[derive(Debug)]
 enum Lock {
     Mutex(Mutex),
+    Multi(MultiLock),
     Semaphore(Semaphore),
     Rslock(LockManager, String),
     Sql(SqlLock),
@@ -135,6 +136,9 @@ impl Client {
         match (self, object) {
             (Self::Lockkeeper(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name)),
             (Self::Lockkeeper(keeper), Object::FairMutex) => Lock::Mutex(keeper.fair_mutex(&name)),
+            (Self::Lockkeeper(keeper), Object::TenMutexes) => {
+                Lock::Multi(keeper.multi_mutex((0..10).map(|member| format!("{name}:{member}"))))
+            }
             (Self::Lockkeeper(keeper), Object::Semaphore) => Lock::Semaphore(keeper.semaphore(&name).permits(PERMITS)),
             (Self::Plain(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name).layout(Layout::Plain)),
             (Self::Rslock(managers), Object::Mutex) => {
@@ -164,6 +168,11 @@ impl Lock {
                 let guard = mutex.lock().await.expect("the lock is granted");
                 section.await;
                 guard.unlock().await.expect("the lock is released");
+            }
+            Self::Multi(set) => {
+                let guard = set.lock().await.expect("the locks are granted");
+                section.await;
+                guard.unlock().await.expect("the locks are released");
             }
             Self::Semaphore(semaphore) => {
                 let permit = semaphore.acquire().await.expect("a permit is granted");

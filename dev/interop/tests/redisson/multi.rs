@@ -126,7 +126,7 @@ async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
     }
 }
 
-/// Redisson acquires names one by one and holds some for a while as it waits. Our waiter holds none.
+/// Both sides hold some names while they wait for the others.
 #[tokio::test]
 async fn sets_in_different_orders_never_wait_in_a_ring() {
     const ROUNDS: usize = 15;

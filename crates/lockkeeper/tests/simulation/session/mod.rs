@@ -9,6 +9,7 @@ mod outages;
 mod periods;
 mod permits;
 mod records;
+mod sets;
 mod site;
 mod unknown_outcomes;
 

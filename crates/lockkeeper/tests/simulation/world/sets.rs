@@ -9,30 +9,44 @@ use tokio::time::sleep;
 
 use super::run::run_with;
 use super::scenario::{LEASE, Object, Scenario, Store, ms};
+use super::soak::soak;
 
 const SESSION_STORES: [Store; 3] = [Store::Etcd, Store::ZooKeeper, Store::Postgres];
+
+type MutexOf = fn(&Keeper, &str) -> Mutex;
+
+const ORDINARY: MutexOf = |keeper, name| keeper.mutex(name);
+const FAIR: MutexOf = |keeper, name| keeper.fair_mutex(name);
 
 /// A caller that keeps acquiring one name.
 struct Rival {
     /// The process in which it runs. The caller of the set has the first.
     place: usize,
-    mutex: fn(&Keeper, &str) -> Mutex,
+    mutex: MutexOf,
     name: String,
     work: Duration,
     /// The mean time between two calls.
     pause: Duration,
 }
 
-/// Checks that the set and all rivals are served, each time within the bound. Returns the least time left of a guard.
-fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keeper) -> MultiLock) -> Duration {
+/// The worst of a set's grants.
+#[derive(Debug)]
+struct Served {
+    waited: Duration,
+    /// The time that the guard had left.
+    remaining: Duration,
+}
+
+/// Checks that the set and all rivals are served, each time within the world's bound.
+fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keeper) -> MultiLock) -> Served {
     let scenario = Scenario {
         clients: rivals.iter().map(|rival| rival.place + 1).max().unwrap(),
         latencies: vec![latency],
         ..Scenario::new(store, Object::MultiMutex)
     };
-    let mut remaining = Duration::MAX;
+    let (mut waited, mut remaining) = (Duration::ZERO, Duration::MAX);
     let outcome = run_with(
-        0,
+        super::soak::first_seed(),
         false,
         || scenario,
         async |world| {
@@ -54,11 +68,12 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
             let client = world.client(0);
             for _ in 0..3 {
                 sleep(ms(2_000)).await;
-                let set = set(&client.keeper);
+                let (set, called) = (set(&client.keeper), world.now());
                 let guard = world
                     .within_bound(&client, "acquiring the set", set.lock())
                     .await?
                     .unwrap();
+                waited = waited.max(world.now() - called);
                 remaining = remaining.min(guard.remaining());
                 guard.unlock().await.unwrap();
             }
@@ -67,8 +82,8 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
         },
     );
     assert_eq!(outcome.finding, None);
-    println!("longest wait {:?}", outcome.longest_wait);
-    remaining
+    println!("WAIT {:?} {waited:?}", std::thread::current().name());
+    Served { waited, remaining }
 }
 
 #[test(model = Store::ALL.into_iter().flat_map(|store| [(store, 30), (store, 50)]))]
@@ -76,7 +91,7 @@ fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (
     let names = || (0..count).map(|number| format!("name-{number}"));
     let rival = |name| Rival {
         place: 1,
-        mutex: |keeper, name| keeper.mutex(name),
+        mutex: ORDINARY,
         name,
         work: ms(500),
         pause: ms(1_500),
@@ -87,10 +102,10 @@ fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (
 }
 
 /// Each of the processes always waits for `a` and for `b`.
-fn queues(processes: usize, work: Duration) -> Vec<Rival> {
+fn queues(processes: usize, work: Duration, mutex: MutexOf) -> Vec<Rival> {
     let rival = |place, name: &str| Rival {
         place,
-        mutex: |keeper, name| keeper.fair_mutex(name),
+        mutex,
         name: name.to_owned(),
         work,
         pause: Duration::ZERO,
@@ -106,15 +121,28 @@ fn a_and_b(keeper: &Keeper) -> MultiLock {
         .mutex(keeper.fair_mutex("b"))
 }
 
-#[test(model = [Store::Redis, Store::Etcd, Store::ZooKeeper, Store::Postgres])]
-fn two_names_are_served_if_each_has_a_queue_of_three_seconds(store: Store) {
-    serve(store, ms(1), queues(4, ms(1_000)), a_and_b);
+/// The set passes each queue twice at most, because it gives way in the first wait.
+#[test(model = [Store::Redis].into_iter().chain(SESSION_STORES).flat_map(|store| [(store, true), (store, false)]))]
+fn two_names_are_served_if_each_has_a_queue_of_three_seconds((store, is_fair): (Store, bool)) {
+    let mutex = if is_fair { FAIR } else { ORDINARY };
+    let set = |keeper: &Keeper| MultiLock::new().mutex(mutex(keeper, "a")).mutex(mutex(keeper, "b"));
+    let served = serve(store, ms(1), queues(4, ms(1_000), mutex), set);
+    // Each queue has a holder and three waiters.
+    assert!(served.waited <= ms(4_000 + 4_000) * 2 + ms(500), "{served:?}");
 }
 
 #[test(model = SESSION_STORES)]
 fn two_names_are_served_by_a_distant_store(store: Store) {
-    serve(store, ms(150), queues(3, ms(100)), |keeper| {
+    serve(store, ms(150), queues(3, ms(100), FAIR), |keeper| {
         keeper.multi_mutex(["a", "b"])
+    });
+}
+
+#[test(model = SESSION_STORES.into_iter().flat_map(|store| [(store, Object::MultiMutex), (store, Object::AllOf)]))]
+fn sets_survive_random_faults_on_a_distant_store((store, object): (Store, Object)) {
+    soak(30, || Scenario {
+        latencies: vec![ms(150)],
+        ..Scenario::random(store, object)
     });
 }
 
@@ -128,7 +156,7 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
     };
     // A lease is also shortened by its margin and the allowance for drift.
     let reserved = if is_fixed { ms(20 + 12) } else { Duration::ZERO };
-    let remaining = serve(store, ms(1), queues(4, ms(1_000)), set);
+    let remaining = serve(store, ms(1), queues(4, ms(1_000), FAIR), set).remaining;
     assert!(remaining >= LIFETIME - LIFETIME / 10 - reserved, "{remaining:?}");
 }
 

@@ -57,6 +57,14 @@ async fn one_name_on_two_servers_is_served_in_turn(addresses: [[&'static str; 2]
     assert!(longest <= (WORK + ROUND_TRIP * 8) * 16, "{longest:?}");
 }
 
+#[test(paused)]
+async fn one_name_on_two_servers_has_two_tokens() {
+    let beds = [bed(), bed()];
+    let [first, second] = beds.each_ref().map(|bed| bed.client().mutex("order"));
+    let guard = MultiLock::new().mutex(first).mutex(second).lock().await.unwrap();
+    assert_eq!((guard.tokens().count(), guard.token("order")), (2, None));
+}
+
 /// The two halves sort the servers in opposite orders, and each fills the queue of its first one.
 #[test(paused)]
 async fn crowds_that_know_two_servers_by_other_names_are_served() {

@@ -110,6 +110,23 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     assert!(guard.state() == HoldState::Held && guard.token("a") > Some(token));
 }
 
+/// The caller has one member, and the grant of the other is on its way. From redisson/redisson#2714.
+#[test(paused)]
+async fn a_cancelled_call_releases_every_member() {
+    let bed = bed();
+    let client = bed.client();
+    let held_back = client.link.on(acquires("b")).hold_replies();
+    let both = client.multi_mutex(["a", "b"]);
+    let call = spawn(async move { both.lock().await });
+    held_back.fired().await;
+    sleep(ROUND_TRIP).await;
+    assert_eq!(["a", "b"].map(|name| bed.server().exists(name)), [true; 2]);
+    call.abort();
+    assert!(call.await.unwrap_err().is_cancelled());
+    sleep(ROUND_TRIP).await;
+    assert_eq!(["a", "b"].map(|name| bed.server().exists(name)), [false; 2]);
+}
+
 /// If each tried both names at once, each would get the one on its near server.
 #[test(paused)]
 async fn of_two_callers_that_only_try_one_succeeds() {

@@ -11,6 +11,7 @@ mod objects;
 mod operators;
 mod postgres;
 mod sessions;
+mod sets;
 mod token_blocks;
 mod zookeeper;
 

@@ -14,6 +14,7 @@ use futures_util::FutureExt;
 
 use self::subject::Subject;
 use self::subject::Where::{self, Model, Real};
+use crate::backend::session::snapshot::Role;
 use crate::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
 use crate::simulation::SessionDefect;
 
@@ -23,6 +24,17 @@ use crate::simulation::SessionDefect;
 )]
 async fn a_store_keeps_its_promises(place: Where) {
     promises::check_all(&Subject::start(place).await).await;
+}
+
+/// A crash of PostgreSQL can bring the entry back ahead of the next holder, so its owner must not take it back.
+#[test(model = [Model(Postgres)], stores = [Real(Postgres)])]
+async fn a_session_disowns_an_entry_that_it_has_removed(place: Where) {
+    let subject = Subject::start(place).await;
+    let session = subject.open().await;
+    let entry = promises::add(&*session, &promises::name("left"), "a", Role::Mutex).await;
+    assert!(session.has_added(&entry));
+    assert_eq!(promises::remove(&*session, &entry).await, 1);
+    assert!(!session.has_added(&entry), "two holders after a crash");
 }
 
 #[test(wire = [Etcd, ZooKeeper, Postgres])]

@@ -40,12 +40,12 @@ fn adding(name: &Name, owner: &str, role: Role) -> NameChange {
 }
 
 /// Returns the new entry.
-async fn add(session: &dyn Session, name: &Name, owner: &str, role: Role) -> Entry {
+pub(super) async fn add(session: &dyn Session, name: &Name, owner: &str, role: Role) -> Entry {
     let snapshot = session.commit_one(adding(name, owner, role)).await.unwrap();
     snapshot.entry_of(&Owner::from_text(owner)).unwrap().clone()
 }
 
-async fn remove(access: &dyn NameAccess, entry: &Entry) -> usize {
+pub(super) async fn remove(access: &dyn NameAccess, entry: &Entry) -> usize {
     access.remove(from_ref(entry)).await.unwrap()
 }
 

@@ -42,6 +42,27 @@ async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
     bed.nothing_is_left_of(NAME).await;
 }
 
+/// A spin mutex waits outside the queue. It gets the lock even if the queue is never empty.
+#[test(multi_thread, stores)]
+async fn an_endless_queue_starves_no_outside_waiter() {
+    let bed = Bed::new(Layout::Redisson);
+    let mut turns = tokio::task::JoinSet::new();
+    for _ in 0..3 {
+        let mutex = bed.mutex(&bed.direct().await, NAME);
+        turns.spawn(async move {
+            loop {
+                mutex.lock().await.unwrap().unlock().await.unwrap();
+            }
+        });
+    }
+    let outsider = bed.direct().await.spin_mutex(NAME);
+    for _ in 0..5 {
+        soon("a turn", outsider.lock()).await.unwrap().unlock().await.unwrap();
+    }
+    turns.shutdown().await;
+    bed.nothing_is_left_of(NAME).await;
+}
+
 /// A planned failover closes no connection. A waiter subscribed at the old master still receives the new master's
 /// messages, and its queue entry was replicated. The release skips this waiter, so it must not publish a grant for it.
 #[test(multi_thread, stores)]

@@ -44,6 +44,26 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+/// The server has every name before the client has any reply.
+#[test(stores, multi_thread)]
+async fn ten_free_names_take_one_round_trip() {
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
+    let names = Vec::from_iter((0..10).map(|number| format!("ten:{number}")));
+    let ten = keeper.multi_mutex(&names);
+    // This loads the scripts.
+    ten.lock().await.unwrap().unlock().await.unwrap();
+    let without_replies_until = async |count: usize| {
+        let replies = bed.proxy().on(Matcher::any()).hold_replies();
+        let is_reached = async || bed.ask::<usize>(cmd("EXISTS").arg(&names)).await == count;
+        wait_until("all requests", SOON, is_reached).await;
+        replies.release();
+    };
+    let ((), guard) = tokio::join!(biased; without_replies_until(10), ten.lock());
+    let ((), unlocked) = tokio::join!(biased; without_replies_until(0), guard.unwrap().unlock());
+    unlocked.unwrap();
+}
+
 /// Redisson holds one name re-entrantly. The waiter leaves that lock unchanged and wakes at its release.
 #[test(stores, multi_thread)]
 async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {

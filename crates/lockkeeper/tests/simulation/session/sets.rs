@@ -1,0 +1,24 @@
+//! A set of locks beside a peer that locks in another order.
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, spawn, timed, until};
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [keeper, peer, later] = site.processes().await;
+    let outer = peer.mutex("b").lock().await.unwrap();
+    let both = keeper.multi_mutex(["a", "b"]);
+    let waiting = spawn(async move { both.lock().await });
+    until("the set's entry", || site.roles("b").len() == 2).await;
+    let behind = site.enqueue(&later, "b").await;
+
+    let (inner, waited) = timed(peer.mutex("a").lock()).await;
+    assert!((ms(40)..=ms(100) + ROUND_TRIP).contains(&waited), "{waited:?}");
+    inner.unwrap().unlock().await.unwrap();
+    outer.unlock().await.unwrap();
+    let guard = waiting.await.unwrap().unwrap();
+    assert!(!behind.is_finished(), "two holders");
+    drop(guard);
+    behind.await.unwrap().unwrap();
+}

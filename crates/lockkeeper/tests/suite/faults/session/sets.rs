@@ -1,0 +1,36 @@
+//! The round trips of a set of locks, which depend on how each driver groups its writes.
+
+use lockkeeper::Keeper;
+use lockkeeper_testkit::wait_until;
+
+use super::{ETCD, PATIENCE};
+use crate::fixture::{LASTING, SessionStore, Site};
+
+/// Runs `call`, and counts the requests that it sends after the first reply.
+async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Output = T>) -> (T, u64) {
+    site.relay.hold_replies();
+    let (output, at_first_reply) = tokio::join!(call, async {
+        wait_until("the first reply", PATIENCE, async || site.relay.held_bytes() > 0).await;
+        let sent = keeper.round_trips();
+        site.relay.release();
+        sent
+    });
+    (output, keeper.round_trips() - at_first_reply)
+}
+
+/// A stall can delay a name until after the first reply, so one good attempt is enough.
+#[test(multi_thread, stores = [ETCD, SessionStore::Postgres])]
+async fn ten_free_names_take_at_most_two_round_trips(store: SessionStore) {
+    let site = Site::on(store).await;
+    let keeper = site.relayed(LASTING).await;
+    let ten = keeper.multi_mutex((0..10).map(|number| number.to_string()));
+    // This opens the connections.
+    ten.lock().await.unwrap().unlock().await.unwrap();
+    wait_until("at most one later request", PATIENCE, async || {
+        let (guard, locking) = later_requests(&site, &keeper, ten.lock()).await;
+        let (unlocked, unlocking) = later_requests(&site, &keeper, guard.unwrap().unlock()).await;
+        unlocked.unwrap();
+        (locking.max(unlocking) <= 1).then_some(()).ok_or((locking, unlocking))
+    })
+    .await;
+}
