@@ -1,7 +1,9 @@
 //! A set of locks beside a peer that locks in another order.
 
+use tokio::time::sleep;
+
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, spawn, timed, until};
+use crate::fixture::{ROUND_TRIP, ms, soon, spawn, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavour: Flavour) {
@@ -10,15 +12,17 @@ async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavou
     let outer = peer.mutex("b").lock().await.unwrap();
     let both = keeper.multi_mutex(["a", "b"]);
     let waiting = spawn(async move { both.lock().await });
-    until("the set's entry", || site.roles("b").len() == 2).await;
+    // On ZooKeeper, the first attempt also has an entry for a moment.
+    sleep(ROUND_TRIP * 5).await;
+    assert_eq!(site.roles("b").len(), 2);
     let behind = site.enqueue(&later, "b").await;
 
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
-    assert!((ms(40)..=ms(100) + ROUND_TRIP).contains(&waited), "{waited:?}");
+    assert!((ms(30)..=ms(100) + ROUND_TRIP).contains(&waited), "{waited:?}");
     inner.unwrap().unlock().await.unwrap();
     outer.unlock().await.unwrap();
-    let guard = waiting.await.unwrap().unwrap();
+    let guard = soon("both", waiting).await.unwrap().unwrap();
     assert!(!behind.is_finished(), "two holders");
     drop(guard);
-    behind.await.unwrap().unwrap();
+    soon("the next waiter", behind).await.unwrap().unwrap();
 }

@@ -146,6 +146,12 @@ impl Scenario {
         }
     }
 
+    /// The response limit of the keepers. A call may take several round trips, such as those that open a session.
+    pub(crate) fn response_limit(&self) -> Duration {
+        let limits = self.latencies.iter().map(|latency| *latency * 16);
+        limits.fold(RESPONSE_LIMIT, Duration::max)
+    }
+
     pub(crate) fn random(store: Store, object: Object) -> Self {
         let max_latency = one_of([1, 1, 3, 8]);
         let mut scenario = Self {

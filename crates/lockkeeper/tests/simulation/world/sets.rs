@@ -46,7 +46,7 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
     };
     let (mut waited, mut remaining) = (Duration::ZERO, Duration::MAX);
     let outcome = run_with(
-        super::soak::first_seed(),
+        0,
         false,
         || scenario,
         async |world| {
@@ -82,12 +82,11 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
         },
     );
     assert_eq!(outcome.finding, None);
-    println!("WAIT {:?} {waited:?}", std::thread::current().name());
     Served { waited, remaining }
 }
 
 #[test(model = Store::ALL.into_iter().flat_map(|store| [(store, 30), (store, 50)]))]
-fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (Store, usize)) {
+fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (Store, u32)) {
     let names = || (0..count).map(|number| format!("name-{number}"));
     let rival = |name| Rival {
         place: 1,
@@ -96,9 +95,11 @@ fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (
         work: ms(500),
         pause: ms(1_500),
     };
-    serve(store, ms(1), names().map(rival).collect(), |keeper| {
+    let served = serve(store, ms(1), names().map(rival).collect(), |keeper| {
         keeper.multi_mutex(names())
     });
+    // Twice the time in which a quarter of the names could each finish one whole turn.
+    assert!(served.waited <= ms(500) * count / 4 * 2, "{served:?}");
 }
 
 /// Each of the processes always waits for `a` and for `b`.
@@ -127,8 +128,8 @@ fn two_names_are_served_if_each_has_a_queue_of_three_seconds((store, is_fair): (
     let mutex = if is_fair { FAIR } else { ORDINARY };
     let set = |keeper: &Keeper| MultiLock::new().mutex(mutex(keeper, "a")).mutex(mutex(keeper, "b"));
     let served = serve(store, ms(1), queues(4, ms(1_000), mutex), set);
-    // Each queue has a holder and three waiters.
-    assert!(served.waited <= ms(4_000 + 4_000) * 2 + ms(500), "{served:?}");
+    // Each queue has a holder and three waiters. The last second is for Redis's yields.
+    assert!(served.waited <= ms(4_000 + 4_000) * 2 + ms(1_000), "{served:?}");
 }
 
 #[test(model = SESSION_STORES)]
@@ -162,7 +163,10 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
 
 #[test(model = Store::ALL)]
 fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
-    let scenario = || Scenario::new(store, Object::MultiMutex);
+    let scenario = || Scenario {
+        latencies: vec![ms(20)],
+        ..Scenario::new(store, Object::MultiMutex)
+    };
     let outcome = run_with(0, false, scenario, async |world| {
         let keeper = world.client(0).keeper;
         let times = async |count: usize| {
@@ -172,12 +176,18 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
             );
             let (guard, locked) = (set.lock().await.unwrap(), world.now());
             guard.unlock().await.unwrap();
-            [locked - began, world.now() - locked]
+            // Rounding down hides the network's jitter.
+            [locked - began, world.now() - locked].map(|time| time.as_millis() / 40)
         };
         // The first call connects.
         times(2).await;
-        let round_trip = ms(2);
-        assert_eq!([times(1).await, times(10).await], [[round_trip; 2]; 2]);
+        // A quorum needs a second round for a name whose nodes chose different tokens.
+        let to_lock = if store == Store::Quorum { 2 } else { 1 };
+        let [one, ten] = [times(1).await, times(10).await];
+        assert!(
+            [one, ten].iter().all(|&[lock, unlock]| lock <= to_lock && unlock == 1),
+            "{one:?} {ten:?}"
+        );
         Ok(())
     });
     assert_eq!(outcome.finding, None);
