@@ -91,7 +91,8 @@ impl<'a> TimeLimit<'a> {
 
     /// Whether the call goes on after a failed attempt. A wait that is too short would report an outage as contention.
     fn outlasts(&self, error: &Error) -> bool {
-        let is_temporary = error.is_contention() || (error.is_retryable() && self.left() > NO_REPLY_AFTER * 2);
+        let has_time = self.left() > self.waited().min(NO_REPLY_AFTER * 2);
+        let is_temporary = error.is_contention() || (error.is_retryable() && has_time);
         self.budget != Budget::Try && is_temporary
     }
 

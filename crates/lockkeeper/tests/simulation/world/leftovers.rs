@@ -48,7 +48,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
             }
         }
         // Closing would end the sessions, and hide an entry that one of them has forgotten.
-        Servers::Session(_) => {
+        Servers::Session(..) => {
             let (outages_end, has_crash) = {
                 let faults = world.faults();
                 (faults.outages_end, faults.has_crash)

@@ -148,7 +148,7 @@ impl Scenario {
 
     /// The response limit of the keepers. A call may take several round trips, such as those that open a session.
     pub(crate) fn response_limit(&self) -> Duration {
-        let limits = self.latencies.iter().map(|latency| *latency * 16);
+        let limits = self.latencies.iter().map(|latency| *latency * 10);
         limits.fold(RESPONSE_LIMIT, Duration::max)
     }
 

@@ -8,7 +8,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::plan::{Mishap, QUARANTINE};
-use super::scenario::{Defect, LEASE, RESPONSE_LIMIT, Scenario, Store, one_of};
+use super::scenario::{Defect, LEASE, Scenario, Store, one_of};
 
 /// Whose holds a mishap may have ended before their deadlines.
 #[derive(Clone, Copy, Debug)]
@@ -21,14 +21,21 @@ pub(crate) enum Victims {
 #[derive(Debug)]
 pub(crate) enum Servers {
     Redis(RedisModel, ModelOptions),
-    Session(SessionModel),
+    Session(SessionModel, SessionOptions),
 }
 
 impl Servers {
     pub(crate) fn new(network: &Network, scenario: &Scenario) -> Self {
-        let sessions = |flavour| Self::Session(SessionModel::new(network, flavour));
+        let response_limit = scenario.response_limit();
+        let sessions = |flavour| {
+            let options = SessionOptions {
+                session_timeout: LEASE,
+                response_limit,
+            };
+            Self::Session(SessionModel::new(network, flavour), options)
+        };
         let mut options = ModelOptions {
-            response_limit: RESPONSE_LIMIT,
+            response_limit,
             ..ModelOptions::default()
         };
         let servers = match scenario.store {
@@ -43,7 +50,7 @@ impl Servers {
         };
         match (&servers, scenario.defect) {
             (Self::Redis(model, _), Some(Defect::Redis(defect))) => model.plant(defect),
-            (Self::Session(model), Some(Defect::Session(defect))) => model.plant(defect),
+            (Self::Session(model, _), Some(Defect::Session(defect))) => model.plant(defect),
             (_, defect) => assert_eq!(defect, None, "a defect of another store"),
         }
         servers
@@ -53,13 +60,7 @@ impl Servers {
         let builder = builder.flush_on_drop(Duration::ZERO);
         match self {
             Self::Redis(model, options) => model.keeper_with(link, builder, *options),
-            Self::Session(model) => {
-                let options = SessionOptions {
-                    session_timeout: LEASE,
-                    response_limit: RESPONSE_LIMIT,
-                };
-                model.keeper_with(link, builder, options)
-            }
+            Self::Session(model, options) => model.keeper_with(link, builder, *options),
         }
     }
 
@@ -78,14 +79,14 @@ impl Servers {
                 }
             }
             (Self::Redis(model, _), Mishap::WatchesBroken) => model.servers()[node].drop_subscribers(),
-            (Self::Session(model), Mishap::ClockBack(step)) => model.step_clock_back(step),
-            (Self::Session(model), Mishap::ClockForward(step)) => model.step_clock_forward(step),
-            (Self::Session(model), Mishap::WatchesBroken) => model.break_watches(),
-            (Self::Session(model), Mishap::SessionEnded) => {
+            (Self::Session(model, _), Mishap::ClockBack(step)) => model.step_clock_back(step),
+            (Self::Session(model, _), Mishap::ClockForward(step)) => model.step_clock_forward(step),
+            (Self::Session(model, _), Mishap::WatchesBroken) => model.break_watches(),
+            (Self::Session(model, _), Mishap::SessionEnded) => {
                 model.end_sessions(link);
                 return Victims::Client;
             }
-            (Self::Session(model), Mishap::StoreCrash(outage)) => {
+            (Self::Session(model, _), Mishap::StoreCrash(outage)) => {
                 let model = model.clone();
                 model.crash();
                 spawn_local(async move {
@@ -109,7 +110,7 @@ impl Servers {
                 keys.collect()
             }
             // A later sweep removes records and cooldowns. Each session has an entry for its process.
-            Self::Session(model) => {
+            Self::Session(model, _) => {
                 let names = model
                     .names()
                     .into_iter()

@@ -42,6 +42,17 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
 }
 
 #[test(paused)]
+async fn a_short_wait_outlasts_a_shorter_outage() {
+    let bed = bed();
+    let both = bed.client().multi_mutex(["a", "b"]).wait(ms(400));
+    bed.network.stop(0);
+    let waiting = spawn(async move { both.lock().await });
+    sleep(ms(20)).await;
+    bed.network.start(0);
+    drop(waiting.await.unwrap().unwrap());
+}
+
+#[test(paused)]
 async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     let (healthy, frozen) = (bed(), bed());
     // Nothing renews these, so only the release can find the loss.
