@@ -54,7 +54,12 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
                 (faults.outages_end, faults.has_crash)
             };
             sleep(outages_end.saturating_sub(world.now()) + LEASE * 2).await;
-            world.network.settled().await;
+            if world.scenario.is_distant() {
+                // Some heartbeat is always on its way.
+                sleep(faults_end.saturating_sub(world.now()) + LEASE).await;
+            } else {
+                world.network.settled().await;
+            }
             // A session soon removes an entry that it does not know, which would hide a late transaction.
             if !has_crash {
                 check_no_permanent_data(world)?;

@@ -146,10 +146,14 @@ impl Scenario {
         }
     }
 
-    /// The response limit of the keepers. A call may take several round trips, such as those that open a session.
-    pub(crate) fn response_limit(&self) -> Duration {
-        let limits = self.latencies.iter().map(|latency| *latency * 10);
-        limits.fold(RESPONSE_LIMIT, Duration::max)
+    /// Whether a round trip takes so long that a short wait reports it as an outage.
+    pub(crate) fn is_distant(&self) -> bool {
+        self.latencies.iter().any(|latency| *latency >= ms(125))
+    }
+
+    /// The factor for the response limit and the bound of progress, which must cover many round trips.
+    pub(crate) fn slowness(&self) -> u32 {
+        if self.is_distant() { 4 } else { 1 }
     }
 
     pub(crate) fn random(store: Store, object: Object) -> Self {

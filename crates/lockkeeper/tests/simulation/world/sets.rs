@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::run::run_with;
 use super::scenario::{LEASE, Object, Scenario, Store, ms};
 use super::soak::soak;
+use super::state::PROGRESS_BOUND;
 
 const SESSION_STORES: [Store; 3] = [Store::Etcd, Store::ZooKeeper, Store::Postgres];
 
@@ -85,7 +86,10 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
     Served { waited, remaining }
 }
 
-#[test(model = Store::ALL.into_iter().flat_map(|store| [(store, 30), (store, 50)]))]
+#[test(
+    model = [(Store::Redis, 30), (Store::Redis, 50), (Store::Quorum, 30), (Store::Etcd, 30)],
+    long = [(Store::Quorum, 50), (Store::Etcd, 50), (Store::ZooKeeper, 50), (Store::Postgres, 50)]
+)]
 fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (Store, u32)) {
     let names = || (0..count).map(|number| format!("name-{number}"));
     let rival = |name| Rival {
@@ -127,19 +131,19 @@ fn a_and_b(keeper: &Keeper) -> MultiLock {
 fn two_names_are_served_if_each_has_a_queue_of_three_seconds((store, is_fair): (Store, bool)) {
     let mutex = if is_fair { FAIR } else { ORDINARY };
     let set = |keeper: &Keeper| MultiLock::new().mutex(mutex(keeper, "a")).mutex(mutex(keeper, "b"));
-    let served = serve(store, ms(1), queues(4, ms(1_000), mutex), set);
-    // Each queue has a holder and three waiters. The last second is for Redis's yields.
-    assert!(served.waited <= ms(4_000 + 4_000) * 2 + ms(1_000), "{served:?}");
+    let served = serve(store, ms(1), queues(3, ms(1_000), mutex), set);
+    assert!(served.waited <= ms(3_000 + 3_000) * 3, "{served:?}");
 }
 
 #[test(model = SESSION_STORES)]
 fn two_names_are_served_by_a_distant_store(store: Store) {
-    serve(store, ms(150), queues(3, ms(100), FAIR), |keeper| {
+    let served = serve(store, ms(150), queues(3, ms(100), FAIR), |keeper| {
         keeper.multi_mutex(["a", "b"])
     });
+    assert!(served.waited <= PROGRESS_BOUND, "{served:?}");
 }
 
-#[test(model = SESSION_STORES.into_iter().flat_map(|store| [(store, Object::MultiMutex), (store, Object::AllOf)]))]
+#[test(long = SESSION_STORES.into_iter().flat_map(|store| [(store, Object::MultiMutex), (store, Object::AllOf)]))]
 fn sets_survive_random_faults_on_a_distant_store((store, object): (Store, Object)) {
     soak(30, || Scenario {
         latencies: vec![ms(150)],

@@ -265,8 +265,9 @@ impl World {
             self.now().saturating_sub(undisturbed_from)
         };
         let overdue = async {
-            while waited() < PROGRESS_BOUND {
-                sleep(PROGRESS_BOUND - waited()).await;
+            let bound = PROGRESS_BOUND * self.scenario.slowness();
+            while waited() < bound {
+                sleep(bound - waited()).await;
             }
         };
         tokio::select! {

@@ -8,7 +8,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::plan::{Mishap, QUARANTINE};
-use super::scenario::{Defect, LEASE, Scenario, Store, one_of};
+use super::scenario::{Defect, LEASE, RESPONSE_LIMIT, Scenario, Store, one_of};
 
 /// Whose holds a mishap may have ended before their deadlines.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(crate) enum Servers {
 
 impl Servers {
     pub(crate) fn new(network: &Network, scenario: &Scenario) -> Self {
-        let response_limit = scenario.response_limit();
+        let response_limit = RESPONSE_LIMIT * scenario.slowness();
         let sessions = |flavour| {
             let options = SessionOptions {
                 session_timeout: LEASE,

@@ -83,7 +83,7 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
     let bed = Bed::new(Layout::Redisson);
     let (client, wait) = (bed.client(), ms(300));
     bed.network.stop(0);
-    unreachable_after(async {
+    let waited = unreachable_after(async {
         match kind {
             "mutex" => client.mutex("seat").wait(wait).lock().await.map(drop),
             "fair" => client.fair_mutex("seat").wait(wait).lock().await.map(drop),
@@ -94,7 +94,9 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
         }
     })
     .await;
-    assert_eq!(timed(client.close()).await, (CloseReport::default(), CLOSE_POLL));
+    let (report, took) = timed(client.close()).await;
+    assert_eq!((waited, report), (wait, CloseReport::default()));
+    assert!(took <= CLOSE_POLL, "{took:?}");
 }
 
 /// The caller's limit also bounds the removal of a queue entry. An entry that remains is reported.
