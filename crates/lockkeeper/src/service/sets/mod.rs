@@ -16,7 +16,6 @@ use super::Core;
 use super::attempt::{Budget, Request};
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::engine::NO_REPLY_AFTER;
 use crate::error::Error;
 
 type GuardResult = Result<Arc<GuardInner>, Error>;
@@ -89,11 +88,10 @@ impl<'a> TimeLimit<'a> {
         }
     }
 
-    /// Whether the call goes on after a failed attempt. A wait that is too short would report an outage as contention.
+    /// Whether the call goes on after a failed attempt.
     fn outlasts(&self, error: &Error) -> bool {
-        let has_time = self.left() > self.waited().min(NO_REPLY_AFTER * 2);
-        let is_temporary = error.is_contention() || (error.is_retryable() && has_time);
-        self.budget != Budget::Try && is_temporary
+        let is_temporary = error.is_contention() || error.is_retryable();
+        is_temporary && self.budget != Budget::Try && !self.left().is_zero()
     }
 
     fn timed_out(&self, queue: &WaitQueue) -> Error {

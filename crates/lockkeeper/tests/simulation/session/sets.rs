@@ -24,5 +24,5 @@ async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavou
     let guard = soon("both", waiting).await.unwrap().unwrap();
     assert!(!behind.is_finished(), "two holders");
     drop(guard);
-    soon("the next waiter", behind).await.unwrap().unwrap();
+    drop(soon("the next waiter", behind).await.unwrap().unwrap());
 }
