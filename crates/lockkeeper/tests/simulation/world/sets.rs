@@ -147,6 +147,8 @@ fn two_names_are_served_by_a_distant_store(store: Store) {
 fn sets_survive_random_faults_on_a_distant_store((store, object): (Store, Object)) {
     soak(30, || Scenario {
         latencies: vec![ms(150)],
+        // The queues of twelve callers would take most of the bound.
+        callers_per_client: fastrand::usize(1..=2),
         ..Scenario::random(store, object)
     });
 }
