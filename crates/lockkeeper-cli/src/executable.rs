@@ -1,6 +1,6 @@
 //! Re-executes this program.
 
-use crate::arguments::CleanCommandLine;
+use crate::arguments::{CleanCommandLine, URL_VARIABLE};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -17,12 +17,12 @@ pub(crate) fn current_program() -> Command {
     command
 }
 
-/// Re-executes the program with the cleaned arguments, and the passwords in its environment. Returns only on failure.
+/// Re-executes the program with the cleaned arguments, and the URL in its environment. Returns only on failure.
 #[must_use]
-pub fn re_execute((words, secrets): &CleanCommandLine) -> io::Error {
+pub fn re_execute((words, url): &CleanCommandLine) -> io::Error {
     let mut command = current_program();
     if let Some((name, rest)) = words.split_first() {
         command.arg0(name).args(rest);
     }
-    command.envs(secrets.iter().map(|(name, secret)| (name, secret))).exec()
+    command.env(URL_VARIABLE, url).exec()
 }

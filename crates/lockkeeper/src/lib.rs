@@ -81,6 +81,7 @@
 //!
 //! - `redis`, the only default, enables every deployment of Redis and Valkey.
 //! - `postgres`, `etcd` and `zookeeper` enable the URLs of these stores.
+//! - `doctor` adds `KeeperBuilder::diagnose`, which checks a deployment as `lockkeeper doctor` does.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
 //! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See [security](guide::security).
 //!   `tls-ring` and `tls-no-provider` do the same with [another provider](guide::security#the-cryptography-provider).
@@ -105,6 +106,7 @@ pub mod simulation;
 mod backend;
 mod base;
 mod connect;
+#[cfg(feature = "doctor")]
 mod doctor;
 mod engine;
 mod error;
@@ -118,10 +120,11 @@ pub use base::lease::Lease;
 pub use base::process::Process;
 pub use base::token::Token;
 pub use connect::credentials::Credentials;
-pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
+#[cfg(feature = "doctor")]
+pub use doctor::report::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
 pub use engine::{Holder, Inspection, Layout};
 pub use error::{Effect, Error, LossReason, NodeOutcome, Refusal};
-pub use keeper::{CloseReport, Keeper, KeeperBuilder, ManualClock, Scan, Stats};
+pub use keeper::{CloseReport, Keeper, KeeperBuilder, ManualClock, Scan, Stats, StoreUrl};
 pub use object::*;
 pub use service::hold::{HoldState, Unlocked};
 pub use service::waiting::Polling;

@@ -1,7 +1,6 @@
 //! The command line. The service's options can also be set with environment variables.
 
 use crate::deployment::Deployment;
-use crate::sale::Strategy;
 use clap::{Args, Parser, Subcommand};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,8 +22,6 @@ pub struct Arguments {
 /// A subcommand to run instead of the service.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start several instances on this machine, send them requests, and print what was sold
-    Bench(BenchArguments),
     /// Print the description of the HTTP API as OpenAPI JSON
     Openapi,
 }
@@ -87,10 +84,6 @@ pub struct ServeArguments {
     /// Whether the page may start load runs [default: true if --listen is a loopback address]
     #[arg(long, env = "FLASH_SALE_RUNS", value_name = "BOOL")]
     pub runs: Option<bool>,
-
-    /// Stop when standard input closes, so that a benchmark's instances exit with it.
-    #[arg(long, hide = true)]
-    pub stop_with_input: bool,
 }
 
 /// The lock server and the database.
@@ -113,38 +106,6 @@ impl StoreArguments {
         let is_postgres = |url: &&str| Deployment::of_url(Some(url)) == Deployment::Postgres;
         self.locks.as_deref().or(self.database.as_deref().filter(is_postgres))
     }
-}
-
-/// `flash-sale bench`.
-#[derive(Args, Clone, Debug)]
-pub struct BenchArguments {
-    /// Number of processes that share the stock; more than one needs --locks or PostgreSQL
-    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
-    pub instances: u16,
-
-    /// The lock server and the database
-    #[command(flatten)]
-    pub stores: StoreArguments,
-
-    /// Requests of one sale; may be repeated
-    #[arg(long, value_name = "NUMBER", default_values_t = [5_000, 20_000], value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
-    pub requests: Vec<u64>,
-
-    /// Tickets for sale [default: four fifths of the requests]
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
-    pub stock: Option<u64>,
-
-    /// Concurrent requests
-    #[arg(long, value_name = "NUMBER", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=2_000))]
-    pub concurrency: u32,
-
-    /// Only this strategy; may be repeated [default: all that the deployment supports]
-    #[arg(long = "strategy", value_enum, value_name = "STRATEGY")]
-    pub strategies: Vec<Strategy>,
-
-    /// Print one JSON object per line instead of the table
-    #[arg(long)]
-    pub json: bool,
 }
 
 const fn loopback(port: u16) -> SocketAddr {
@@ -177,7 +138,6 @@ impl Default for ServeArguments {
             time_limit: Duration::from_secs(30),
             grace: Duration::from_secs(5),
             runs: None,
-            stop_with_input: false,
         }
     }
 }
@@ -217,7 +177,7 @@ mod tests {
             (default.max_connections, default.grace)
         );
         assert_eq!((typed.time_limit, typed.runs), (default.time_limit, default.runs));
-        assert!(typed.allows_runs() && !typed.stop_with_input);
+        assert!(typed.allows_runs());
     }
 
     #[test]

@@ -10,12 +10,11 @@
 //! deployment  the kinds of lock deployment and the strategies they support
 //! waiting_room  tracks and limits the buyers in this process
 //! load/       the load generator           run/        runs that the page starts and watches
-//! bench/      `flash-sale bench`           meters      metrics
+//! meters      metrics
 //! ```
 
 pub mod app;
 pub mod arguments;
-pub mod bench;
 pub mod deployment;
 pub mod load;
 pub mod sale;

@@ -21,7 +21,6 @@ fn main() -> ExitCode {
     };
     match arguments.command {
         None => runtime.block_on(flash_sale::service::run(arguments.serve)),
-        Some(Command::Bench(bench)) => runtime.block_on(flash_sale::bench::run(bench)),
         Some(Command::Openapi) => flash_sale::app::print_description(),
     }
 }

@@ -16,7 +16,6 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -241,9 +240,8 @@ async fn connect(url: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
 
 /// Serves until the process receives a shutdown signal.
 pub async fn run(arguments: ServeArguments) -> ExitCode {
-    let with_input = arguments.stop_with_input;
     let runs = arguments.allows_runs();
-    let first_signal = shutdown_signal(with_input);
+    let first_signal = shutdown_signal();
     let service = match Service::start(arguments).await {
         Ok(service) => service,
         Err(error) => {
@@ -259,7 +257,7 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
     }
     first_signal.await;
     eprintln!("flash-sale: stopping");
-    let second_signal = shutdown_signal(false);
+    let second_signal = shutdown_signal();
     let report = tokio::select! {
         report = service.stop() => report,
         () = second_signal => {
@@ -273,8 +271,8 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Completes on SIGINT or SIGTERM. With `with_input`, it also completes when standard input closes.
-fn shutdown_signal(with_input: bool) -> impl Future<Output = ()> {
+/// Completes on SIGINT or SIGTERM.
+fn shutdown_signal() -> impl Future<Output = ()> {
     use tokio::signal::unix::{SignalKind, signal};
     // Register the handlers now, before the service starts, and not at the first poll.
     let interrupt = signal(SignalKind::interrupt());
@@ -286,18 +284,9 @@ fn shutdown_signal(with_input: bool) -> impl Future<Output = ()> {
             }
             Err(_) => std::future::pending().await,
         };
-        let input_ended = async {
-            if !with_input {
-                std::future::pending::<()>().await;
-            }
-            let mut rest = [0; 64];
-            let mut input = tokio::io::stdin();
-            while matches!(input.read(&mut rest).await, Ok(1..)) {}
-        };
         tokio::select! {
             () = received(interrupt) => {}
             () = received(terminate) => {}
-            () = input_ended => {}
         }
     }
 }

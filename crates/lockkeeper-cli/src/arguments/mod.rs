@@ -1,6 +1,5 @@
 //! The syntax of the command line. [`crate::commands`] implements the commands.
 
-mod address;
 #[cfg(feature = "console")]
 mod console;
 mod doctor;

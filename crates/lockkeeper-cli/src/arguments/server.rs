@@ -1,15 +1,13 @@
 //! The server's URL and password. The password must never appear in `ps`, logs or errors.
 
-use super::address::{Address, has_parameter};
 use super::secret::Secret;
 use clap::Args;
-use lockkeeper::Credentials;
+use lockkeeper::{Credentials, StoreUrl};
 use std::ffi::OsString;
 use std::fmt;
 use std::future::{Ready, ready};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -58,23 +56,15 @@ impl ServerArguments {
     }
 }
 
-/// A server's address and password, kept apart.
-#[derive(Clone, PartialEq, Eq)]
+/// A server's URL, and the password that replaces the one in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// The URL without the main password. Do not print it: it may contain other passwords, such as the sentinels'.
-    pub url: String,
-    /// The URL without any password, safe to print.
-    pub redacted: String,
-    /// The password at start-up, if there is one.
+    /// It prints without its passwords.
+    pub url: StoreUrl,
+    /// The password from the file or the environment, at start-up.
     pub password: Option<Secret>,
     /// The password file, unless it can be read only once, like a pipe.
     password_file: Option<PathBuf>,
-}
-
-impl fmt::Debug for Server {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Server").field(&self.redacted).finish()
-    }
 }
 
 /// The URL or the password file is unusable. The message never contains the URL or the password.
@@ -89,11 +79,8 @@ pub enum ServerError {
         problem: std::io::Error,
     },
     /// The URL is invalid.
-    #[error(
-        "invalid server URL: expected a form like redis://host:6379/0 \
-         (in a password, write characters such as / and @ as %2F and %40, or use LOCKKEEPER_PASSWORD)"
-    )]
-    Address,
+    #[error(transparent)]
+    Url(#[from] lockkeeper::Error),
 }
 
 impl Server {
@@ -103,35 +90,16 @@ impl Server {
     ///
     /// As for [`ServerArguments::resolve`].
     pub fn resolve(address: &str, password_file: Option<&Path>) -> Result<Self, ServerError> {
-        let address = Address::read(address).ok_or(ServerError::Address)?;
+        let url = StoreUrl::parse(address)?;
         let password = match password_file {
             Some(path) => Some(read_password(path)?),
-            None => Secret::from_environment(PASSWORD_VARIABLE).or(address.password),
+            None => Secret::from_environment(PASSWORD_VARIABLE),
         };
         Ok(Self {
-            url: address.url,
-            redacted: address.redacted,
+            url,
             password,
             password_file: password_file.filter(|path| path.is_file()).map(Path::to_owned),
         })
-    }
-
-    /// Whether the URL names PostgreSQL, etcd or ZooKeeper.
-    pub(crate) fn has_sessions(&self) -> bool {
-        let scheme = self.url.split(':').next().unwrap_or_default().to_ascii_lowercase();
-        matches!(
-            &*scheme,
-            "postgres" | "postgresql" | "etcd" | "etcds" | "zookeeper" | "zookeepers"
-        )
-    }
-
-    /// The URL, with `default` as its session timeout if the store has sessions and the URL sets none.
-    pub(crate) fn url_with_session_timeout(&self, default: Duration) -> String {
-        if !self.has_sessions() || has_parameter(&self.url, "session-timeout") {
-            return self.url.clone();
-        }
-        let separator = if self.url.contains('?') { '&' } else { '?' };
-        format!("{}{separator}session-timeout={}ms", self.url, default.as_millis())
     }
 
     /// Returns a credentials function that reads the password file again, or `None` if the password is fixed.
@@ -164,17 +132,17 @@ pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
     }
 }
 
-/// A command line without passwords, and the variables that hold them instead.
-pub type CleanCommandLine = (Vec<OsString>, Vec<(&'static str, Secret)>);
+/// A command line without a URL that has a password, and that URL.
+pub type CleanCommandLine = (Vec<OsString>, Secret);
 
-/// Removes the passwords from the URLs on a command line.
+/// Takes a URL with a password off a command line.
 ///
 /// The program then re-executes itself with the result, so that `ps` no longer shows them. Returns `None` if there are
 /// no passwords.
 #[must_use]
 pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
     let mut clean = Vec::with_capacity(words.len());
-    let mut hidden = Vec::new();
+    let mut hidden = None;
     let mut words = words.iter();
     while let Some(word) = words.next() {
         if word == "--" {
@@ -191,51 +159,30 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
         if joined.is_none() {
             words.next();
         }
-        match Address::read(address) {
-            // One variable cannot hold several passwords, so the whole URL moves to the environment.
-            Some(read) if read.has_other_passwords() => {
-                hidden.push((URL_VARIABLE, Secret::new(address.to_owned())));
-            }
-            Some(Address {
-                url,
-                password: Some(password),
-                ..
-            }) => {
-                hidden.push((PASSWORD_VARIABLE, password));
-                clean.push(format!("{URL_OPTION}={url}").into());
-            }
-            _ => clean.push(format!("{URL_OPTION}={address}").into()),
+        if StoreUrl::parse(address).is_ok_and(|url| url.has_password()) {
+            hidden = Some(Secret::new(address.to_owned()));
+        } else {
+            clean.push(format!("{URL_OPTION}={address}").into());
         }
     }
     clean.extend(words.cloned());
-    (!hidden.is_empty()).then_some((clean, hidden))
+    Some((clean, hidden?))
 }
 
 /// The variables that may hold the password, each with the value that a child may inherit.
 #[must_use]
 pub fn inheritable() -> [(&'static str, Option<String>); 2] {
     let url = std::env::var(URL_VARIABLE).ok();
-    let redacted = url.and_then(|url| Address::read(&url)).map(|address| address.redacted);
+    let redacted = url
+        .and_then(|url| StoreUrl::parse(&url).ok())
+        .map(|url| url.to_string());
     [(PASSWORD_VARIABLE, None), (URL_VARIABLE, redacted)]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PASSWORD_VARIABLE, Server, ServerArguments, URL_VARIABLE, hide_passwords, read_password};
+    use super::{ServerArguments, hide_passwords, read_password};
     use std::ffi::OsString;
-
-    #[test]
-    fn malformed_addresses_are_refused_without_being_repeated() {
-        for address in [
-            "canary",
-            "redis:canary",
-            "redis://:can/ary@host",
-            "redis://:canary%4@host",
-        ] {
-            let refusal = Server::resolve(address, None).expect_err(address).to_string();
-            assert!(!refusal.contains("ary"), "{refusal}");
-        }
-    }
 
     #[test]
     fn debug_output_hides_the_password() {
@@ -244,18 +191,7 @@ mod tests {
             password_file: None,
         };
         assert!(!format!("{arguments:?}").contains("canary"));
-        for address in [
-            "redis://:canary@host",
-            "quorum://a:canary@one,b:canary@two,c:canary@three",
-            "redis+sentinel://one/m?sentinel-login=:canary",
-            "postgres://u:canary@one,two/shop?sslmode=require",
-            "postgresql:///shop?user=u&password=canary",
-            "etcd://u:canary@one,two/locks",
-            "zookeepers://u:canary@one,two?session-timeout=9s",
-        ] {
-            let server = Server::resolve(address, None).expect("an address");
-            assert!(!format!("{server:?}").contains("canary"), "{server:?}");
-        }
+        assert!(!format!("{:?}", arguments.resolve().expect("a URL")).contains("canary"));
     }
 
     #[test]
@@ -271,40 +207,13 @@ mod tests {
     #[test]
     fn passwords_on_the_command_line_are_hidden_and_the_commands_words_left_alone() {
         let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
-        let sharded = "quorum://a:canary@one,b:canary@two,three";
-        let sentinels = "redis+sentinel://:canary@one/m?sentinel-login=:canary";
-        for (typed, clean, variable, secret) in [
-            (
-                "lockkeeper run --url redis://:canary@host n -- x --url redis://:kept@host".to_owned(),
-                "lockkeeper run --url=redis://host n -- x --url redis://:kept@host",
-                PASSWORD_VARIABLE,
-                "canary",
-            ),
-            (
-                "lockkeeper ls --url=redis://u:canary@host".to_owned(),
-                "lockkeeper ls --url=redis://u@host",
-                PASSWORD_VARIABLE,
-                "canary",
-            ),
-            (
-                format!("lockkeeper run --url {sharded} n -- x"),
-                "lockkeeper run n -- x",
-                URL_VARIABLE,
-                sharded,
-            ),
-            (
-                format!("lockkeeper show --url={sentinels} n"),
-                "lockkeeper show n",
-                URL_VARIABLE,
-                sentinels,
-            ),
-        ] {
-            let (cleaned, hidden) = hide_passwords(&words(&typed)).expect("something to hide");
-            assert_eq!(cleaned, words(clean));
-            let [(name, value)] = &hidden[..] else {
-                panic!("{typed}: {hidden:?}")
-            };
-            assert_eq!((*name, value.reveal()), (variable, secret));
+        for url in ["redis://:canary@host", "redis+sentinel://one/m?sentinel-login=:canary"] {
+            for separator in [' ', '='] {
+                let typed = format!("lockkeeper run --url{separator}{url} n -- x --url redis://:kept@host");
+                let (cleaned, hidden) = hide_passwords(&words(&typed)).expect("something to hide");
+                assert_eq!(cleaned, words("lockkeeper run n -- x --url redis://:kept@host"));
+                assert_eq!(hidden.reveal(), url);
+            }
         }
         assert_eq!(hide_passwords(&words("lockkeeper run --url redis://host n -- x")), None);
         assert_eq!(hide_passwords(&words("lockkeeper run --url")), None);

@@ -46,7 +46,7 @@ async fn serve(arguments: &ConsoleArguments, server: &Server) -> Result<(), Cons
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let keeper = connect_eventually(server).await?;
-    let console = Console::start(arguments, server.redacted.clone(), keeper.clone()).await?;
+    let console = Console::start(arguments, server.url.to_string(), keeper.clone()).await?;
     let mut banner = format!("{URL_PREFIX}{}\n", console.address());
     if let Some(token) = console.new_token() {
         banner.push_str(&format!("force-unlock token: {token}\n"));

@@ -15,7 +15,7 @@ pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let diagnoses = match run_request(settings(&server).diagnose(&server.url, Some(&arguments.name))) {
+    let diagnoses = match run_request(settings(&server).diagnose(server.url.reveal(), Some(&arguments.name))) {
         Ok(diagnoses) => diagnoses,
         Err(exit) => return exit,
     };

@@ -117,7 +117,7 @@ async fn hold(
     mut finished: oneshot::Receiver<bool>,
 ) -> Option<Result<Unlocked, Error>> {
     let (started, verbosity) = (Instant::now(), request.verbosity);
-    print_verbose(verbosity, format_args!("connecting to {}", server.redacted));
+    print_verbose(verbosity, format_args!("connecting to {}", server.url));
     let deadline = request.deadline();
     let keeper = tokio::select! {
         keeper = connect_within(&server, &mut request) => keeper,

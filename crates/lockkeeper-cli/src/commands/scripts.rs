@@ -36,7 +36,7 @@ fn load(arguments: &ServerArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let servers = match run_request(settings(&server).load_scripts(&server.url)) {
+    let servers = match run_request(settings(&server).load_scripts(server.url.reveal())) {
         Ok(servers) => servers,
         Err(exit) => return exit,
     };

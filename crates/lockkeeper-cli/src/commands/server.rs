@@ -30,7 +30,10 @@ pub(crate) fn resolve(arguments: &ServerArguments) -> Result<Server, Exit> {
 
 /// Connects with the default timeouts, and leaves no process record on the server.
 pub(crate) async fn connect(server: &Server) -> Result<Keeper, Error> {
-    settings(server).record_process(false).connect(&server.url).await
+    settings(server)
+        .record_process(false)
+        .connect(server.url.reveal())
+        .await
 }
 
 /// Connects, runs `work` and closes the keeper.
@@ -57,7 +60,7 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
         Err(_) => print_error("the server has not replied yet; retrying"),
         Ok(outcome) => return outcome,
     }
-    settings(server).record_process(false).connect_lazy(&server.url)
+    settings(server).record_process(false).connect_lazy(server.url.reveal())
 }
 
 /// Connects, and makes calls give up on an unreachable server after `wait`. Zero allows the time for one reply.
@@ -70,7 +73,7 @@ pub(super) async fn connect_for(server: &Server, wait: Option<Duration>, lease: 
         None => settings(server),
     };
     let timeout = lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT);
-    settings.connect(&server.url_with_session_timeout(timeout)).await
+    settings.connect(server.url.or_session_timeout(timeout).reveal()).await
 }
 
 /// A builder with the server's password.

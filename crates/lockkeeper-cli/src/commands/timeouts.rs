@@ -57,7 +57,7 @@ fn no_reply_to_connecting(server: &Server) -> Error {
     Error::Unreachable {
         doing: "connecting",
         name: None,
-        detail: format!("timed out waiting for a reply from {}", server.redacted),
+        detail: format!("timed out waiting for a reply from {}", server.url),
         effect: Effect::None,
     }
 }

@@ -1,13 +1,13 @@
 //! A password typed on the command line does not stay there.
 
 use crate::stage::text;
-use lockkeeper_cli::arguments::{PASSWORD_VARIABLE, hide_passwords};
+use lockkeeper_cli::arguments::{URL_VARIABLE, hide_passwords};
 use lockkeeper_cli::executable::re_execute;
 use std::process::{Command, ExitCode};
 
 pub(crate) const SUBCOMMAND: &str = "__secrecy";
 
-/// Re-executes as the program's `main` does, then prints the command line that `ps` would show, and the password.
+/// Re-executes as the program's `main` does, then prints the command line that `ps` would show, and the URL.
 pub(crate) fn show_ourselves() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(hidden) = hide_passwords(&words) {
@@ -15,7 +15,7 @@ pub(crate) fn show_ourselves() -> ExitCode {
     }
     let shown = std::fs::read("/proc/self/cmdline").expect("our command line");
     println!("{} {}", std::process::id(), text(&shown).replace('\0', " "));
-    println!("{}", std::env::var(PASSWORD_VARIABLE).expect("a password"));
+    println!("{}", std::env::var(URL_VARIABLE).expect("a URL"));
     ExitCode::SUCCESS
 }
 
@@ -37,7 +37,7 @@ fn a_password_moves_from_the_command_line_to_the_environment() {
     let number = child.id();
     let output = text(&child.wait_with_output().expect("output").stdout);
     let expected = format!(
-        "{number} {} {SUBCOMMAND} --url=redis://user@host:1/2 name -- kept \nca/nary\n",
+        "{number} {} {SUBCOMMAND} name -- kept \nredis://user:ca%2Fnary@host:1/2\n",
         program.display()
     );
     assert_eq!(output, expected);

@@ -34,6 +34,11 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
+    /// How long a new connection and one reply may take together.
+    pub(crate) fn round_trip_limit(&self) -> Duration {
+        self.connect_limit.saturating_add(self.response_limit)
+    }
+
     /// Reads the common parameters, apart from those for TLS.
     pub(crate) fn new(login: Login, parameters: &UrlParameters, tls: Option<TlsSettings>) -> Result<Self, Error> {
         let response_limit = parameters.time("response-limit")?.unwrap_or(MAX_RESPONSE_LIMIT);

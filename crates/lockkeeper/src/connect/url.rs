@@ -21,6 +21,9 @@ pub(crate) const COMMON_PARAMETERS: [&str; 8] = [
     "tls-server-name",
 ];
 
+/// The parameters of any store that contain a password.
+const SECRET_PARAMETERS: [&str; 2] = ["password", "sentinel-login"];
+
 /// A URL in parts, which are still percent-encoded.
 #[derive(Clone)]
 pub(crate) struct ServerUrl<'a> {
@@ -48,7 +51,7 @@ impl<'a> ServerUrl<'a> {
             return Err(invalid("nothing may follow a #; in a password, write it as %23"));
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let (authority, path) = split_authority(rest);
         // Without valid hosts before it, the `?` may be inside a password.
         let mut hosts = authority.split(',').filter_map(|host| host.rsplit('@').next());
         let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, 1).is_some());
@@ -97,15 +100,65 @@ impl<'a> ServerUrl<'a> {
     ///
     /// Otherwise returns this URL alone. In `a:1,2@one,two` the password has a comma.
     pub(crate) fn split_by_login(self) -> Vec<Self> {
-        let (parts, logins) = (self.authority.split(','), |part: &str| part.matches('@').count());
-        if logins(self.authority) < 2 || parts.clone().any(|part| logins(part) > 1) {
-            return vec![self];
-        }
         let of_host = |authority| Self {
             authority,
             ..self.clone()
         };
-        parts.map(of_host).collect()
+        parts_by_login(self.authority).into_iter().map(of_host).collect()
+    }
+}
+
+/// Splits what follows `://` into the logins and hosts, and the rest.
+fn split_authority(rest: &str) -> (&str, &str) {
+    rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()))
+}
+
+/// Splits an authority at its commas if the hosts have logins of their own.
+fn parts_by_login(authority: &str) -> Vec<&str> {
+    let (parts, logins) = (authority.split(','), |part: &str| part.matches('@').count());
+    if logins(authority) < 2 || parts.clone().any(|part| logins(part) > 1) {
+        return vec![authority];
+    }
+    parts.collect()
+}
+
+/// Removes the passwords from a valid URL. In an invalid one, they could be anywhere.
+pub(crate) fn without_passwords(url: &str) -> String {
+    if let Some(nodes) = quorum_urls(url) {
+        let nodes = Vec::from_iter(nodes.split(char::is_whitespace).map(without_passwords));
+        return format!("quorum:{}", nodes.join(" "));
+    }
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return url.to_owned();
+    };
+    let (authority, rest) = split_authority(rest);
+    let form = scheme.to_ascii_lowercase();
+    let parts = if form.ends_with("quorum") || form.ends_with("cluster") {
+        parts_by_login(authority)
+    } else {
+        vec![authority]
+    };
+    let without_password = |part: &str| {
+        let (login, hosts) = part.rsplit_once('@').unwrap_or(("", part));
+        Login::parse(login)
+            .user
+            .map_or(hosts.to_owned(), |user| format!("{user}@{hosts}"))
+    };
+    let authority = Vec::from_iter(parts.into_iter().map(without_password)).join(",");
+    let url = format!("{scheme}://{authority}{rest}");
+    SECRET_PARAMETERS
+        .iter()
+        .fold(url, |url, name| split_off_parameter(&url, name).0)
+}
+
+/// Returns the URL without a parameter, and whether it had that.
+pub(crate) fn split_off_parameter(url: &str, unwanted: &str) -> (String, bool) {
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    let is_unwanted = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| name == unwanted);
+    match query.split('&').partition::<Vec<_>, _>(is_unwanted) {
+        (found, _) if found.is_empty() => (url.to_owned(), false),
+        (_, kept) if kept.is_empty() => (address.to_owned(), true),
+        (_, kept) => (format!("{address}?{}", kept.join("&")), true),
     }
 }
 

@@ -1,25 +1,24 @@
 //! The doctor: reads the servers' settings, and tries on them what the library promises.
 //!
-//! The engines supply the settings. The trials use the ordinary objects, so they are the same on every deployment.
-//! [`objects`] tries each object, [`services`] tries what all objects share, and [`bench`] has their common parts.
+//! `redis` and `session` check the settings. The [`trials`] use the ordinary objects, so they are the same on every
+//! deployment. Both write into the [`report`]. No other module depends on this one.
 
-mod bench;
-mod objects;
-mod services;
+#[cfg(feature = "redis")]
+pub(crate) mod redis;
+pub(crate) mod report;
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+mod session;
+mod trials;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::BoxFuture;
 
-use self::bench::{Bench, judged};
+use self::report::{Diagnosis, Findings};
+use self::trials::TrialPlan;
 use crate::base::name::Name;
 use crate::base::process::ProcessId;
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
-use crate::engine::diagnosis::{Diagnosis, Findings, Trial, Verdict};
 use crate::error::Error;
-use crate::keeper::KeeperBuilder;
-
-/// The longest suffix that a trial adds to its prefix.
-const MAX_SUFFIX_BYTES: usize = 24;
+use crate::keeper::{KeeperBuilder, StoreUrl};
 
 impl KeeperBuilder {
     /// Tries each object on the deployment at `url`, and checks which guarantee its settings give.
@@ -28,7 +27,10 @@ impl KeeperBuilder {
     /// member follows, if there are several. This takes a few seconds. Must be called on a tokio runtime.
     ///
     /// The trials add a random suffix to `name`, so pass a name that the user may use. The URL's `prefix` applies to it.
-    /// They remove all that they have stored. Without a name there are no trials.
+    /// All that they store is removed or expires. Without a name there are no trials. The time limits of the checks and
+    /// trials follow the URL's `connect-limit` and `response-limit`.
+    ///
+    /// This needs the cargo feature `doctor`.
     ///
     /// # Errors
     /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable
@@ -56,69 +58,62 @@ fn diagnose<'a>(
     name: Option<&'a str>,
 ) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
-        let Some(name) = name else {
-            return builder.check_settings(url).await;
-        };
-        let marker = format!("doctor-{}", ProcessId::random());
-        let prefix = format!("{}:{marker}:", Name::new(name)?.as_str());
-        let longest = prefix.clone() + &"x".repeat(MAX_SUFFIX_BYTES);
-        KeeperBuilder::prefix_in(url)?.name(&longest)?;
-        let mut diagnoses = builder.clone().check_settings(url).await?;
-        let trials = tokio::spawn(try_all(builder, url.to_owned(), prefix, marker).boxed()).await;
-        let whole = &mut diagnoses[0];
-        whole.trials = trials.map_err(|_| Error::Closed)?;
-        let mut out = Findings(std::mem::take(&mut whole.findings));
-        judge(&whole.trials, &mut out);
-        whole.findings = out.0;
+        let url = StoreUrl::parse(url)?;
+        let mut plan = None;
+        if let Some(name) = name {
+            let prefix = format!("{}:doctor-{}:", Name::new(name)?.as_str(), ProcessId::random());
+            let (builder, url) = (builder.clone(), url.clone());
+            plan = Some(TrialPlan { builder, url, prefix });
+        }
+        let (mut diagnoses, trying) = match url.has_sessions() {
+            #[cfg(feature = "redis")]
+            false => on_redis(&builder, &url, plan).await,
+            #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+            true => on_sessions(builder, &url, plan).await,
+            #[allow(unreachable_patterns, reason = "it depends on the features")]
+            _ => Err::<Prepared, _>(Error::Closed),
+        }?;
+        if let Some(trying) = trying {
+            let (trials, access) = tokio::spawn(trying).await.map_err(|_| Error::Closed)?;
+            let whole = &mut diagnoses[0];
+            let mut out = Findings(std::mem::take(&mut whole.findings));
+            trials::judge(&trials, &access, &mut out);
+            (whole.trials, whole.findings) = (trials, out.0);
+        }
         Ok(diagnoses)
     })
 }
 
-/// Runs all trials concurrently, and cleans up.
-async fn try_all(builder: KeeperBuilder, url: String, prefix: String, marker: String) -> Vec<Trial> {
-    let bench = match Bench::connect(builder, &url, prefix, marker).await {
-        Ok(bench) => bench,
-        Err(error) => return vec![judged("connecting", Err(error.into()))],
+/// The diagnoses of the settings, and the trials, which have not started.
+type Prepared = (
+    Vec<Diagnosis>,
+    Option<BoxFuture<'static, (Vec<report::Trial>, trials::Access)>>,
+);
+
+#[cfg(feature = "redis")]
+async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, plan: Option<TrialPlan>) -> Result<Prepared, Error> {
+    let mut deployment = builder.redis_deployment(crate::backend::redis::Deployment::from_url(url.reveal())?)?;
+    if let Some(plan) = &plan {
+        deployment.prefix().name(&plan.longest_name())?;
+    }
+    let (diagnoses, masters) = redis::diagnose(deployment).await?;
+    let run = |plan: TrialPlan| async move {
+        let access = masters.check_access(&plan.name("commands")).await;
+        let names = trials::LEAVING_KEYS.map(|trial| plan.name(trial));
+        (plan.run(&access, masters.sweep(&names).boxed()).await, access)
     };
-    let (mut trials, shared) = join(join_all(objects::trials(&bench)), services::trials(&bench)).await;
-    trials.extend(shared);
-    trials.push(judged(services::CLEAN_UP, services::clean_up(&bench).await));
-    trials
+    Ok((diagnoses, plan.map(|plan| run(plan).boxed())))
 }
 
-/// Adds the findings that follow from the trials.
-fn judge(trials: &[Trial], out: &mut Findings) {
-    use services::{CLEAN_UP, HEARTBEAT, LISTING, SIGNAL};
-
-    let listed = |verdict, applies: &dyn Fn(&str) -> bool| {
-        let found = trials
-            .iter()
-            .filter(|trial| trial.verdict == verdict && applies(trial.what));
-        let names: Vec<_> = found.map(|trial| trial.what).collect();
-        (!names.is_empty()).then(|| names.join(", "))
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+async fn on_sessions(builder: KeeperBuilder, url: &StoreUrl, plan: Option<TrialPlan>) -> Result<Prepared, Error> {
+    if let Some(plan) = &plan {
+        Name::new(&plan.longest_name())?;
+    }
+    let diagnoses = session::diagnose(builder, url.reveal()).await?;
+    let run = |plan: TrialPlan| async move {
+        let access = trials::Access::default();
+        (plan.run(&access, Box::pin(async { Ok(()) })).await, access)
     };
-    let is_optional = |what: &str| [LISTING, CLEAN_UP].contains(&what);
-    if let Some(names) = listed(Verdict::Fails, &|what| !is_optional(what)) {
-        out.add(Serious, "cannot-lock", &format!("these trials failed: {names}"))
-            .why("A service would get the same errors.")
-            .remedy("See the causes above, and the other findings. On Redis, ACL LOG names a missing permission.");
-    }
-    if let Some(names) = listed(Verdict::Fails, &is_optional) {
-        out.add(Warning, "cannot-operate", &format!("these trials failed: {names}"))
-            .why("Operators need a listing to find locks. Without the clean-up, keys of the trials stay for a while.")
-            .remedy("See the causes above.");
-    }
-    let lacks_signals = listed(Verdict::Slow, &|what| [SIGNAL, HEARTBEAT].contains(&what)).is_some();
-    if lacks_signals || trials.iter().any(|trial| trial.detail == objects::NOT_WOKEN) {
-        out.add(Warning, "no-signals", "signals are missing or unreliable")
-            .why("Waiters fall back to a timer, so they get a free lock up to 30 seconds late.")
-            .remedy("Allow pub/sub and PING on Redis, or watches on etcd and ZooKeeper, also in any proxy.");
-    }
-    if let Some(names) = listed(Verdict::Forbidden, &|_| true) {
-        let is_any_usable = listed(Verdict::Works, &|what| what != CLEAN_UP).or(listed(Verdict::Slow, &|_| true));
-        let severity = if is_any_usable.is_some() { Note } else { Serious };
-        out.add(severity, "permissions", &format!("this user may not use: {names}"))
-            .why("A service needs the permissions of the objects that it uses, and of no others.")
-            .remedy("Grant what the security guide lists. If the user may use only some names, pass one (--name).");
-    }
+    Ok((diagnoses, plan.map(|plan| run(plan).boxed())))
 }

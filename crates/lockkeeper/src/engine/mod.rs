@@ -3,7 +3,6 @@
 //! An engine performs a step once, within a time limit. It returns a reply, or a [`StepError`] that says whether the
 //! step may have run. Retrying, waiting, clean-up and guards belong to the services above.
 
-pub(crate) mod diagnosis;
 mod failure;
 mod inspection;
 mod listing;
@@ -15,7 +14,6 @@ mod process;
 mod proof;
 mod requests;
 mod signal;
-pub(crate) mod trial_log;
 
 use std::fmt;
 use std::sync::Arc;
@@ -120,11 +118,6 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// An engine with sessions answers some steps by itself, and needs several replies for others.
     fn last_reply(&self) -> Option<Moment> {
         None
-    }
-
-    /// Diagnoses the members. Redis is diagnosed without an engine.
-    fn diagnose(&self) -> BoxFuture<'_, Result<Vec<diagnosis::Diagnosis>, StepError>> {
-        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// The attempt to end what the engine keeps on its servers, such as a session. `None` if it keeps nothing.

@@ -8,11 +8,9 @@ use futures_util::future::BoxFuture;
 use super::manual_clock::ManualClock;
 use super::{Keeper, KeeperBuilder};
 use crate::base::clock::{Clock, SystemClock};
-use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::url::{invalid, missing_feature, store_of};
 use crate::engine::Engine;
-use crate::engine::diagnosis::Diagnosis;
 use crate::error::Error;
 use crate::service::Core;
 use crate::service::executor::Executor;
@@ -24,11 +22,11 @@ impl KeeperBuilder {
             #[cfg(feature = "redis")]
             "redis" => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
             #[cfg(feature = "etcd")]
-            "etcd" => self.build_on_etcd(url),
+            "etcd" => Ok(self.build_on_etcd(url)?.0),
             #[cfg(feature = "zookeeper")]
-            "zookeeper" => self.build_on_zookeeper(url),
+            "zookeeper" => Ok(self.build_on_zookeeper(url)?.0),
             #[cfg(feature = "postgres")]
-            "postgres" => self.build_on_postgres(url),
+            "postgres" => Ok(self.build_on_postgres(url)?.0),
             store => Err(missing_feature(store)),
         }
     }
@@ -48,28 +46,6 @@ impl KeeperBuilder {
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
         Keeper::new(core, None, self.flush)
-    }
-
-    /// The prefix that a keeper for `url` would have.
-    pub(crate) fn prefix_in(url: &str) -> Result<Prefix, Error> {
-        Ok(match store_of(url)? {
-            #[cfg(feature = "redis")]
-            "redis" => crate::backend::redis::Deployment::from_url(url)?.prefix(),
-            _ => Prefix::default(),
-        })
-    }
-
-    /// Checks which guarantee the deployment gives, and what weakens it. The first diagnosis covers all of it.
-    pub(crate) async fn check_settings(self, url: &str) -> Result<Vec<Diagnosis>, Error> {
-        #[cfg(feature = "redis")]
-        if store_of(url)? == "redis" {
-            use crate::backend::redis::{Deployment, diagnose};
-            return diagnose(self.redis_deployment(Deployment::from_url(url)?)?).await;
-        }
-        let keeper = self.build(url)?;
-        let diagnoses = keeper.core.engine.diagnose().await;
-        keeper.close().await;
-        diagnoses.map_err(|error| error.into_nameless_error("connecting"))
     }
 }
 

@@ -8,7 +8,6 @@ use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
 use crate::connect::ConnectOptions;
 use crate::connect::credentials::{Credentials, CredentialsSource};
-use crate::engine::trial_log::TrialLog;
 use crate::error::Error;
 use crate::service::{HandoffBudget, Settings};
 
@@ -35,8 +34,6 @@ pub struct KeeperBuilder {
     credentials: Option<Arc<CredentialsSource>>,
     /// Chosen when connecting, because a builder can be cloned.
     pub(super) process: ProcessId,
-    /// Set if the keeper runs the trials of a diagnosis.
-    pub(crate) trial: Option<Arc<TrialLog>>,
 }
 
 impl KeeperBuilder {

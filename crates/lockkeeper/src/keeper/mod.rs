@@ -17,6 +17,7 @@ mod session;
 #[cfg(all(repository, feature = "__simulation"))]
 mod simulated;
 mod stats;
+mod url;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub use closing::CloseReport;
 pub use manual_clock::ManualClock;
 pub use scan::Scan;
 pub use stats::Stats;
+pub use url::StoreUrl;
 
 /// The client, from which all locks and synchronizers are created.
 ///

@@ -74,9 +74,6 @@ impl KeeperBuilder {
             self.add_credentials(&mut node.options);
             node.options.check(&node.server(), node.is_local())?;
             node.process = self.process;
-            if let Some(log) = &self.trial {
-                node.prepare_for_trial(log);
-            }
         }
         Ok(deployment)
     }

@@ -1,30 +1,34 @@
 //! Creates a keeper on etcd, ZooKeeper or PostgreSQL.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{Keeper, KeeperBuilder};
 use crate::backend::session::SessionEngine;
 use crate::backend::session::config::SessionConfig;
+#[cfg(feature = "etcd")]
+use crate::backend::session::etcd::EtcdCluster;
+#[cfg(feature = "postgres")]
+use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::store::Ensemble;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::url::UrlSyntax;
+#[cfg(feature = "zookeeper")]
+use crate::backend::session::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::Clock;
 use crate::error::Error;
 
-/// Short, so that the doctor soon sees the first heartbeat.
-const TRIAL_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
+/// A keeper, its engine, and the servers of that.
+type SessionKeeper<E> = (Keeper, Arc<SessionEngine>, Arc<E>);
 
 impl KeeperBuilder {
     #[cfg(feature = "etcd")]
-    pub(super) fn build_on_etcd(self, url: &str) -> Result<Keeper, Error> {
+    pub(crate) fn build_on_etcd(self, url: &str) -> Result<SessionKeeper<EtcdCluster>, Error> {
         let config = SessionConfig::from_url(url, &UrlSyntax::ETCD)?;
-        self.build_on_sessions(config, crate::backend::session::etcd::EtcdCluster::new)
+        self.build_on_sessions(config, EtcdCluster::new)
     }
 
     #[cfg(feature = "zookeeper")]
-    pub(super) fn build_on_zookeeper(self, url: &str) -> Result<Keeper, Error> {
-        use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+    pub(crate) fn build_on_zookeeper(self, url: &str) -> Result<SessionKeeper<ZooKeeperEnsemble>, Error> {
         self.build_on_sessions(
             SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?,
             ZooKeeperEnsemble::new,
@@ -32,8 +36,7 @@ impl KeeperBuilder {
     }
 
     #[cfg(feature = "postgres")]
-    pub(super) fn build_on_postgres(self, url: &str) -> Result<Keeper, Error> {
-        use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
+    pub(crate) fn build_on_postgres(self, url: &str) -> Result<SessionKeeper<PostgresServers>, Error> {
         let config = PostgresConfig::from_url(url)?;
         self.build_on_sessions(config.session.clone(), |session, clock| {
             Ok(PostgresServers::new(config, session, clock))
@@ -44,17 +47,21 @@ impl KeeperBuilder {
         mut self,
         mut config: SessionConfig,
         new_ensemble: impl FnOnce(&SessionConfig, Arc<dyn Clock>) -> Result<E, Error>,
-    ) -> Result<Keeper, Error> {
+    ) -> Result<SessionKeeper<E>, Error> {
         self.add_credentials(&mut config.options);
         config.check()?;
-        if self.trial.is_some() {
-            config.session_timeout = TRIAL_SESSION_TIMEOUT;
-        }
         let (executor, clock) = self.start()?;
         let ensemble = Arc::new(new_ensemble(&config, Arc::clone(&clock))?);
         self.settings.servers = config.servers();
         let recorded_process = self.settings.records_process.then_some(self.process);
-        let engine = SessionEngine::new(ensemble, &config, recorded_process, clock, executor.handle().clone());
-        Ok(self.assemble(engine, executor, config.options.response_limit))
+        let engine = SessionEngine::new(
+            Arc::clone(&ensemble) as _,
+            &config,
+            recorded_process,
+            clock,
+            executor.handle().clone(),
+        );
+        let keeper = self.assemble(Arc::clone(&engine) as _, executor, config.options.response_limit);
+        Ok((keeper, engine, ensemble))
     }
 }

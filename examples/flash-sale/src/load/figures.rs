@@ -5,7 +5,7 @@ use crate::stock::Books;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The results of one sale under one strategy, as shown by the page, the API and `flash-sale bench`.
+/// The results of one sale under one strategy, as shown by the page and the API.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct Figures {
     /// The strategy used.

@@ -1,14 +1,13 @@
 //! Runs the sale on every kind of deployment, with two instances that share the locks and a database.
 
 use crate::sales::{assert_sold_out, sell};
-use crate::stage::{PROGRAM, SOON, ask, buy, on_redis, restock, start};
+use crate::stage::{SOON, ask, buy, on_redis, restock, start};
 use flash_sale::arguments::StoreArguments;
 use flash_sale::deployment::Deployment;
 use flash_sale::sale::{Strategy, TICKET};
 use flash_sale::service::Service;
 use lockkeeper_testkit::{PostgresServer, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
-use serde_json::{Value, json};
-use std::process::Command;
+use serde_json::json;
 
 /// Sells out with the locks at `url`, and the stock in SQLite.
 async fn sells_each_ticket_once(url: &str) {
@@ -158,42 +157,4 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
         );
     }
     service.stop().await;
-}
-
-#[test(long)]
-fn the_benchmark_runs_only_supported_strategies() {
-    let (_masters, url) = independent_masters(3);
-    let bench = |strategies: &[&str]| {
-        Command::new(PROGRAM)
-            .args([
-                "bench",
-                "--instances",
-                "2",
-                "--requests",
-                "20",
-                "--concurrency",
-                "4",
-                "--json",
-                "--locks",
-                &url,
-            ])
-            .args(strategies)
-            .output()
-            .expect("it runs")
-    };
-    let output = bench(&[]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    let lines = String::from_utf8(output.stdout).expect("text");
-    let strategies: Vec<_> = lines
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).expect("JSON")["strategy"].clone())
-        .collect();
-    assert_eq!(strategies, ["none", "optimistic", "spin", "mutex", "fenced"]);
-    let refused = bench(&["--strategy", "mutex", "--strategy", "fair"]);
-    let stderr = String::from_utf8_lossy(&refused.stderr);
-    assert!(
-        !refused.status.success() && stderr.contains("a quorum supports only mutexes"),
-        "{stderr}"
-    );
 }

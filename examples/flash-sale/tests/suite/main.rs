@@ -3,7 +3,6 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
-mod bench;
 mod browser;
 mod cancelling;
 mod contract;

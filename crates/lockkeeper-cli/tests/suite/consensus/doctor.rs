@@ -53,7 +53,7 @@ async fn everything_is_tried_and_nothing_is_left(store: Store) {
         ["plain mutex", "fenced mutex", "counting semaphore"],
         "{report:#}"
     );
-    assert_eq!(trials.len(), 17);
+    assert_eq!(trials.len(), 16);
     if store == Store::Etcd {
         return assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
     }

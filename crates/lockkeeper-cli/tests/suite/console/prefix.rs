@@ -53,7 +53,7 @@ async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&Re
                 _ => matches!(trial["verdict"].as_str(), Some("works" | "slow" | "unsupported")),
             };
             match report["servers"][0]["trials"].as_array() {
-                Some(trials) if trials.len() >= 17 && trials.iter().all(is_right) => Ok(()),
+                Some(trials) if trials.len() >= 16 && trials.iter().all(is_right) => Ok(()),
                 _ => Err(output),
             }
         })

@@ -58,7 +58,7 @@ impl Target {
     }
 
     /// A copy whose steps publish on a channel without subscribers.
-    pub(in crate::backend) fn without_signal(&self) -> Self {
+    pub(crate) fn without_signal(&self) -> Self {
         let quiet = Self::new(self.spec, self.name.clone());
         quiet.derived(|| ObjectKeys {
             channel: self.name.prefixed("lockkeeper_quiet"),
@@ -73,7 +73,7 @@ impl Target {
     }
 
     /// The signal channel.
-    pub(in crate::backend) fn channel(&self) -> &str {
+    pub(crate) fn channel(&self) -> &str {
         &self.keys().channel
     }
 
@@ -95,12 +95,12 @@ impl Target {
     }
 
     /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.
-    pub(in crate::backend) fn peer_token_key(&self) -> &str {
+    pub(crate) fn peer_token_key(&self) -> &str {
         &self.keys().peer_token
     }
 
     /// The queue of a mutex. It is also the prefix of the process channels.
-    pub(in crate::backend) fn queue_key(&self) -> &str {
+    pub(crate) fn queue_key(&self) -> &str {
         &self.keys().queue
     }
 
@@ -188,7 +188,8 @@ impl Target {
     }
 
     /// All keys that any object may have under this name, or their starts. The clock key and channels are left out.
-    pub(in crate::backend) fn possible_keys(&self) -> Vec<String> {
+    #[cfg(feature = "doctor")]
+    pub(crate) fn possible_keys(&self) -> Vec<String> {
         let kept = [
             self.key(),
             self.token_key(),

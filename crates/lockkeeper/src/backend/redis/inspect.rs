@@ -12,7 +12,7 @@ use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::engine::{Answer, Holder, MUTEX, QueueEntry, Reply, StepError, Target};
 
-pub(super) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
+pub(crate) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
 
 /// The most hash fields, waiters and permits to list. A large foreign key must not block the server.
 const MAX_LISTED: u32 = 10_000;

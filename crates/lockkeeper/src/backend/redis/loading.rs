@@ -1,17 +1,15 @@
 //! Lists the Lua scripts and preloads them, for deployments where clients may not load scripts.
 
 use std::fmt;
-use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt, select_ok};
 use redis::cmd;
-use tokio::time::Instant;
 
-use super::cluster::ClusterSurvey;
+use super::cluster::map::SlotMap;
 use super::config::Deployment;
 use super::connecting_error;
+use super::connection::admin::AdminConnection;
 use super::connection::sharding::PROBE;
-use super::connection::{Connection, admin};
 use super::inspect::INSPECT;
 use super::reply::text;
 use crate::backend::recipes::calls::RENEW;
@@ -30,9 +28,6 @@ pub(super) fn all() -> Vec<&'static Script> {
     }
     scripts
 }
-
-/// Time limit for loading all scripts into one server.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A Lua script that keepers run on the server.
 #[derive(Clone, PartialEq, Eq)]
@@ -92,17 +87,25 @@ type LoadResults = Vec<(String, Result<(), Error>)>;
 pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<LoadResults, Error>> {
     Box::pin(async move {
         let masters = match &deployment {
-            Deployment::Cluster(seeds) => ClusterSurvey::of(seeds).await?.masters,
+            Deployment::Cluster(seeds) => {
+                let masters = |seed| async move { Ok(SlotMap::read(seed).await?.masters_like(seed)) }.boxed();
+                select_ok::<Vec<BoxFuture<'_, Result<_, Error>>>>(seeds.iter().map(masters).collect())
+                    .await?
+                    .0
+            }
             _ => deployment.nodes().to_vec(),
         };
         let mut results = Vec::new();
         for node in masters {
-            match admin::connect(node.clone()).await {
+            match AdminConnection::open(&node).await {
                 Ok(master) => {
-                    results.push((master.endpoint.config.server(), load_into(&master).await));
-                    for replica in admin::replicas(&master).await {
+                    results.push((master.peer().server(), load_into(&master).await));
+                    for replica in master.replicas().await {
                         let server = replica.server();
-                        results.push((server, async { load_into(&admin::connect(replica).await?).await }.await));
+                        results.push((
+                            server,
+                            async { load_into(&AdminConnection::open(&replica).await?).await }.await,
+                        ));
                     }
                 }
                 Err(error) if node.has_sentinels() => return Err(error),
@@ -113,11 +116,9 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
     })
 }
 
-async fn load_into(connection: &Connection) -> Result<(), Error> {
-    let began = Instant::now();
+async fn load_into(connection: &AdminConnection) -> Result<(), Error> {
     for script in scripts() {
-        let limit = LOAD_TIMEOUT.saturating_sub(began.elapsed());
-        let reply = admin::request(connection, cmd("SCRIPT").arg("LOAD").arg(&script.text), limit).await?;
+        let reply = connection.request(cmd("SCRIPT").arg("LOAD").arg(&script.text)).await?;
         if text(&reply) != Some(&script.hash) {
             let detail = "SCRIPT LOAD returned an unexpected hash: a proxy may be modifying the scripts".to_owned();
             return Err(connecting_error(StepError::none(Cause::Unreachable(detail))));

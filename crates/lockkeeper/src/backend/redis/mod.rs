@@ -13,26 +13,25 @@
 pub(crate) mod cluster;
 mod config;
 mod confirming;
-mod connection;
-mod diagnosis;
+pub(crate) mod connection;
 mod endpoint;
 mod hedging;
-mod inspect;
+pub(crate) mod inspect;
+pub(crate) mod isolation;
 pub(crate) mod listing;
 mod loading;
 mod naming;
 pub(crate) mod optimistic;
-mod permissions;
 mod pool;
-mod process;
+pub(crate) mod process;
 mod reconnecting;
 mod refusal;
 mod renewal;
 pub(crate) mod reply;
-mod sentinel;
+pub(crate) mod sentinel;
 mod server;
 mod signals;
-mod slot;
+pub(crate) mod slot;
 mod steps;
 pub(crate) mod uptime;
 
@@ -56,7 +55,6 @@ pub(crate) use self::config::PING_INTERVAL;
 pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
 use self::connection::sharding::Sharding;
-pub(crate) use self::diagnosis::diagnose;
 use self::hedging::perform;
 pub(crate) use self::loading::load_scripts;
 pub use self::loading::{LuaScript, scripts};
@@ -202,7 +200,7 @@ impl RedisEngine {
             // A user without permission for `CONFIG GET` gets no warning.
             if let Ok(connection) = background.connection(until).await
                 && let Ok(reply) = connection.request(&command, until).await
-                && !diagnosis::stops_when_isolated(&::redis::from_redis_value(reply).unwrap_or_default())
+                && !isolation::stops_when_isolated(&::redis::from_redis_value(reply).unwrap_or_default())
             {
                 tracing::warn!(
                     server = %server.config.server(),

@@ -19,7 +19,7 @@ const NAMED: &str = "named";
 const MAX_RECORD_BYTES: usize = 512;
 
 /// The start of a record's key. The process id follows.
-pub(super) const RECORD_PREFIX: &str = "lockkeeper_process:";
+pub(crate) const RECORD_PREFIX: &str = "lockkeeper_process:";
 
 pub(super) fn record_key(id: ProcessId) -> String {
     format!("{RECORD_PREFIX}{id}")

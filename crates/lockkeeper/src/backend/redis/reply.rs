@@ -65,7 +65,7 @@ pub(super) fn not_understood() -> StepError {
     StepError::possible(Cause::Refused(Refusal::Other, message))
 }
 
-pub(super) type HostAndPort = (String, u16);
+pub(crate) type HostAndPort = (String, u16);
 
 /// Parses an array that starts with a host and a port, both as strings.
 pub(super) fn host_and_port(reply: &Value) -> Option<HostAndPort> {

@@ -138,12 +138,7 @@ impl Subscriber {
                         return None;
                     }
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
-                        let reply = connection.request(&redis::cmd("PING"), next_heartbeat).await.map(drop);
-                        if let Some(log) = &self.server.config.trial {
-                            let reply = reply.clone().map_err(|error| error.into_nameless_error("sending PING"));
-                            let _ = log.heartbeat.set(reply);
-                        }
-                        reply.ok()?;
+                        connection.request(&redis::cmd("PING"), next_heartbeat).await.ok()?;
                     }
                 }
                 () = sleep_until(retry.unwrap_or(next_heartbeat)), if retry.is_some() => {
@@ -209,9 +204,6 @@ impl Subscriber {
                     *retry = Instant::now() + backoff.next();
                     if !std::mem::replace(&mut self.has_warned, true) {
                         let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
-                        if let Some(log) = &config.trial {
-                            let _ = log.subscription_error.set(error.clone());
-                        }
                         tracing::warn!(
                             server = %config.server(), %error,
                             "the server refused a subscription; waiters poll instead"

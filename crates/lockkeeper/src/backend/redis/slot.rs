@@ -9,7 +9,7 @@ use crate::engine::{ForceRelease, Inspect, Step};
 
 const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
-pub(super) const SLOTS: u16 = 16_384;
+pub(crate) const SLOTS: u16 = 16_384;
 
 /// The slot of a key.
 pub(super) fn slot_of(key: &str) -> u16 {
@@ -41,11 +41,16 @@ static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
 
 /// The clock key of a prefix in the slot of `key`.
 pub(super) fn clock_key_beside(key: &str, prefix: &str) -> String {
-    clock_key_with(&String::from_utf8_lossy(&SLOT_TAGS[usize::from(slot_of(key))]), prefix)
+    clock_key_in(slot_of(key), prefix)
+}
+
+/// The clock key of a prefix in a slot.
+pub(crate) fn clock_key_in(slot: u16, prefix: &str) -> String {
+    clock_key_with(&String::from_utf8_lossy(&SLOT_TAGS[usize::from(slot)]), prefix)
 }
 
 /// The clock key of a prefix with this hash tag.
-pub(super) fn clock_key_with(tag: &str, prefix: &str) -> String {
+pub(crate) fn clock_key_with(tag: &str, prefix: &str) -> String {
     CLOCK_KEY.replace(tag_of(CLOCK_KEY), tag) + prefix
 }
 

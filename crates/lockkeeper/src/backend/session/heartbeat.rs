@@ -16,7 +16,7 @@ const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
 impl SessionEngine {
     /// Returns the current session, or opens one. Callers that wait for the same attempt share its result.
-    pub(super) async fn session(self: &Arc<Self>) -> Result<Arc<dyn Session>, StepError> {
+    pub(crate) async fn session(self: &Arc<Self>) -> Result<Arc<dyn Session>, StepError> {
         let asked = self.now();
         let mut last_opening = self.last_opening.lock().await;
         match &*last_opening {

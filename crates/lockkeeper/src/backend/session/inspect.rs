@@ -1,10 +1,10 @@
-//! The operator's steps: inspecting a name, finding a holder's process, checking a session, and releasing by force.
+//! The operator's steps: inspecting a name, finding a holder's process, and releasing by force.
 
 use std::sync::Arc;
 
 use super::record::{self, RecordFields};
 use super::snapshot::{Entry, Role, Snapshot};
-use super::store::{NameAccess, NameChange, NewEntry, Session, SessionFacts};
+use super::store::{NameAccess, NameChange, NewEntry, Session};
 use super::{SessionEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
@@ -12,8 +12,6 @@ use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::base::process::{Process, ProcessId};
 use crate::base::token::Token;
-use crate::engine::diagnosis::Findings;
-use crate::engine::diagnosis::Severity::Note;
 use crate::engine::{Busy, Holder, Inspection, Occupied, ProcessList, StepError, Target};
 
 impl SessionEngine {
@@ -51,28 +49,6 @@ impl SessionEngine {
         });
         let holders = Vec::from_iter(meant.filter(|entry| snapshot.is_holder(entry)).cloned());
         Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
-    }
-
-    /// Checks the session's timeout and its process record.
-    pub(super) async fn check_session(self: &Arc<Self>) -> Result<SessionFacts, StepError> {
-        let (session, mut out) = (self.session().await?, Findings::default());
-        let (wanted, granted) = (self.config.session_timeout, session.proof().timeout);
-        if granted != wanted {
-            let found = format!("the session timeout is {granted:?} instead of {wanted:?}");
-            out.add(Note, "session-timeout", &found)
-                .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
-                .remedy(
-                    "If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.",
-                );
-        }
-        if let Some(id) = self.recorded_process
-            && read_process(&*session, id).await.unwrap_or_default().records.is_empty()
-        {
-            out.add(Note, "no-process-record", "the record of this process was not stored")
-                .why("Locks work, but their holders are shown without program, host and pid.")
-                .remedy("Let this user read and write the names that start with lockkeeper_.");
-        }
-        Ok((granted, out))
     }
 
     /// Stores the description of this process, which then lasts as long as the session's holds.

@@ -5,8 +5,6 @@
 
 mod barrier;
 pub(crate) mod config;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-mod consensus;
 mod contender;
 mod cooldown;
 mod draft;
@@ -61,7 +59,6 @@ use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::base::random::HashMap;
 use crate::base::task;
-use crate::engine::diagnosis::Diagnosis;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
     Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
@@ -83,8 +80,8 @@ pub(crate) struct SessionEngine {
     /// The keeper's thread, on which all requests run.
     runtime: Handle,
     /// The id of this process, if it stores its description.
-    recorded_process: Option<ProcessId>,
-    config: SessionConfig,
+    pub(crate) recorded_process: Option<ProcessId>,
+    pub(crate) config: SessionConfig,
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
     /// Wakes the contenders. A `watch` would wake them in an order that no seed decides.
@@ -371,10 +368,6 @@ impl Engine for SessionEngine {
 
     fn last_reply(&self) -> Option<Moment> {
         Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)))
-    }
-
-    fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
-        self.start(async |engine| engine.ensemble.diagnose(engine.check_session().boxed()).await)
     }
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {

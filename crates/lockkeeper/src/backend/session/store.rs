@@ -12,7 +12,6 @@ use futures_util::future::BoxFuture;
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::diagnosis::{Diagnosis, Findings};
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
@@ -31,15 +30,9 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// Returns the diagnosis of the whole deployment, which includes the `session`, and then those of its members.
-    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>>;
-
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
     fn round_trips(&self) -> u64;
 }
-
-/// The timeout that a session was granted, and the findings about it.
-pub(crate) type SessionFacts = (Duration, Findings);
 
 /// The calls that store nothing. They also work on a full server, and the reads for a user who may not write.
 pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {

@@ -12,15 +12,12 @@ use super::flavour::SessionDefect;
 use super::server::ServerState;
 use super::watch::Watched;
 use super::write::{Rejection, parts_of, writes};
-use super::{ADDRESS, NODE, SessionModel, SessionOptions};
+use super::{NODE, SessionModel, SessionOptions};
 use crate::backend::session::snapshot::{Entry, Snapshot, TokenBlock};
-use crate::backend::session::store::{
-    Committed, Ensemble, NameAccess, NameChange, Session, SessionFacts, SessionFuture, WatchEvent,
-};
+use crate::backend::session::store::{Committed, Ensemble, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::name::Name;
-use crate::engine::diagnosis::Diagnosis;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::simulation::{Call, CallKind, Link};
 
@@ -113,11 +110,6 @@ impl Ensemble for ModelClient {
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         let is_offered = !self.model.freedoms.needs_session;
         Box::pin(async move { Ok(is_offered.then(|| Arc::new(self.clone()) as _)) })
-    }
-
-    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
-        let diagnosis = |(_, findings)| vec![Diagnosis::new(ADDRESS.to_owned(), "model".to_owned(), None, findings)];
-        session.map_ok(diagnosis).boxed()
     }
 
     fn round_trips(&self) -> u64 {

@@ -46,7 +46,7 @@ fn the_library_reads_no_wall_clock() {
         // The embedded engine seeds its server time.
         "backend/embedded/mod.rs",
         // The doctor only reports the offset from the server's clock.
-        "backend/redis/diagnosis/facts.rs",
+        "doctor/redis/facts.rs",
     ];
     allowed.sort_unstable();
     assert_eq!(checks.len(), allowed.len(), "{checks:?}");

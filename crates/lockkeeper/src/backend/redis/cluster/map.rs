@@ -1,20 +1,35 @@
 //! The slot map of a cluster, and the redirects that correct it.
 
-use redis::Value;
+use redis::{Value, cmd};
 
-use crate::backend::redis::RedisConfig;
+use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::reply::{HostAndPort, number, text};
-use crate::backend::redis::slot::SLOTS;
+use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::engine::{Cause, StepError};
+use crate::error::Error;
 
 /// First slot, last slot and their master.
 type SlotRange = (u16, u16, HostAndPort);
 
 /// The slot ranges as one node reported them, in ascending order.
 #[derive(Default, PartialEq, Eq)]
-pub(super) struct SlotMap(Vec<SlotRange>);
+pub(crate) struct SlotMap(Vec<SlotRange>);
 
 impl SlotMap {
+    /// Asks a node for its map, without a keeper.
+    pub(crate) async fn read(node: &RedisConfig) -> Result<Self, Error> {
+        let reply = AdminConnection::open(node)
+            .await?
+            .request(cmd("CLUSTER").arg("SLOTS"))
+            .await?;
+        Self::parse(&reply, node).map_err(connecting_error)
+    }
+
+    /// The configuration of each master, with the settings of `seed`.
+    pub(crate) fn masters_like(&self, seed: &RedisConfig) -> Vec<RedisConfig> {
+        self.masters().iter().map(|(host, port)| seed.at(host, *port)).collect()
+    }
+
     /// Parses the reply of the node `source` to `CLUSTER SLOTS`.
     pub(super) fn parse(reply: &Value, source: &RedisConfig) -> Result<Self, StepError> {
         let parse = |ranges: &[Value]| ranges.iter().map(|range| parse_range(range, source)).collect();
@@ -30,21 +45,16 @@ impl SlotMap {
         (slot <= self.0[index].1).then_some(index)
     }
 
-    pub(super) fn master_of(&self, slot: u16) -> Option<&HostAndPort> {
+    pub(crate) fn master_of(&self, slot: u16) -> Option<&HostAndPort> {
         Some(&self.0[self.range_of(slot)?].2)
     }
 
     /// The masters, sorted and without duplicates.
-    pub(super) fn masters(&self) -> Vec<HostAndPort> {
+    pub(crate) fn masters(&self) -> Vec<HostAndPort> {
         let mut masters: Vec<_> = self.0.iter().map(|(.., master)| master.clone()).collect();
         masters.sort_unstable();
         masters.dedup();
         masters
-    }
-
-    pub(super) fn unassigned_slots(&self) -> usize {
-        let assigned = self.0.iter().map(|(first, last, _)| usize::from(last - first) + 1);
-        usize::from(SLOTS).saturating_sub(assigned.sum())
     }
 
     /// Assigns one slot to another master, splitting its range.
@@ -116,7 +126,6 @@ mod tests {
         assert_eq!([0, 49, 50, 51, 99, 100, 101, 199].map(master), [1, 1, 2, 1, 1, 1, 2, 2]);
         assert_eq!(map.master_of(200), None);
         assert_eq!(map.masters(), [at(1), at(2)]);
-        assert_eq!(map.unassigned_slots(), 16_384 - 200);
     }
 
     #[test]

@@ -3,10 +3,9 @@
 //! [`map`] assigns slots to masters, and [`shards`] keeps a Redis engine for each master. [`signals`] subscribes on the
 //! master of a channel's slot. A step follows a bounded number of redirects within its time limit.
 
-mod map;
+pub(crate) mod map;
 mod shards;
 mod signals;
-mod survey;
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +16,6 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
-pub(super) use self::survey::ClusterSurvey;
 use super::listing::{ScanPosition, master_replaced};
 use super::process::record_key;
 use super::slot::{slot_of, slot_of_step};

@@ -8,7 +8,6 @@ mod tests;
 mod url;
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
@@ -18,7 +17,6 @@ use crate::base::process::ProcessId;
 use crate::connect::url::{Login, is_loopback};
 use crate::connect::{ConnectOptions, authority};
 use crate::engine::StepError;
-use crate::engine::trial_log::TrialLog;
 
 /// How often a subscribed connection is pinged, and how long the reply may take.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,29 +74,27 @@ impl SentinelConfig {
 pub(crate) struct RedisConfig {
     /// The address, which is a placeholder if there are sentinels. The driver's login in it is not used.
     pub(super) info: ConnectionInfo,
-    pub(super) database: i64,
+    pub(crate) database: i64,
     /// The same for all nodes of a deployment.
-    pub(super) prefix: Prefix,
+    pub(crate) prefix: Prefix,
     sentinels: Option<SentinelConfig>,
     pub(crate) options: ConnectOptions,
     /// The keeper that uses this configuration.
     pub(crate) process: ProcessId,
     /// Set for a node of a quorum: how long its votes are ignored after a restart.
-    pub(super) quorum_quarantine: Option<Duration>,
+    pub(crate) quorum_quarantine: Option<Duration>,
     /// Whether this node of a quorum loses no write in a crash.
-    pub(super) durable: bool,
+    pub(crate) durable: bool,
     /// Whether the user configured the server as a node of a cluster.
-    pub(super) of_cluster: bool,
+    pub(crate) of_cluster: bool,
     /// How many replicas must confirm each grant and renewal.
-    pub(super) replicas: u32,
+    pub(crate) replicas: u32,
     /// Whether to use sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`).
     pub(super) sharded: bool,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
     /// How many uncontended steps of mutexes must be in flight on a connection before further ones are batched.
     pub(super) batch_threshold: usize,
-    /// Set if the keeper runs the trials of a diagnosis.
-    pub(super) trial: Option<Arc<TrialLog>>,
 }
 
 impl RedisConfig {
@@ -107,13 +103,8 @@ impl RedisConfig {
         self.replicas == 0 && self.quorum_quarantine.is_none()
     }
 
-    /// Makes the connections report to `log`.
-    pub(crate) fn prepare_for_trial(&mut self, log: &Arc<TrialLog>) {
-        self.trial = Some(Arc::clone(log));
-    }
-
     /// Returns the configuration for another server of the same deployment. It keeps the driver's TLS settings.
-    pub(super) fn at(&self, new_host: &str, new_port: u16) -> Self {
+    pub(crate) fn at(&self, new_host: &str, new_port: u16) -> Self {
         let mut address = self.info.addr().clone();
         match &mut address {
             ConnectionAddr::TcpTls { host, port, .. } => (*host, *port) = (new_host.to_owned(), new_port),
@@ -154,7 +145,7 @@ impl RedisConfig {
     }
 
     /// Returns host and port, or `None` for a Unix socket.
-    pub(super) fn host_and_port(&self) -> Option<(&str, u16)> {
+    pub(crate) fn host_and_port(&self) -> Option<(&str, u16)> {
         match self.info.addr() {
             ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => Some((host, *port)),
             _ => None,
@@ -169,16 +160,16 @@ impl RedisConfig {
         }
     }
 
-    pub(super) const fn is_encrypted(&self) -> bool {
+    pub(crate) const fn is_encrypted(&self) -> bool {
         self.options.tls.is_some()
     }
 
     /// Whether the client must detect restarts of this server.
-    pub(super) const fn learns_uptime(&self) -> bool {
+    pub(crate) const fn learns_uptime(&self) -> bool {
         self.quorum_quarantine.is_some() && !self.durable
     }
 
-    pub(super) const fn has_sentinels(&self) -> bool {
+    pub(crate) const fn has_sentinels(&self) -> bool {
         self.sentinels.is_some()
     }
 

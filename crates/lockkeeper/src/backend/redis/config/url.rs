@@ -155,7 +155,6 @@ impl RedisConfig {
             sharded: false,
             asking: false,
             batch_threshold: 4,
-            trial: None,
         })
     }
 }

@@ -4,10 +4,10 @@
 //! A script call is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their
 //! callers.
 
-pub(super) mod admin;
+pub(crate) mod admin;
 pub(super) mod batching;
 mod handshake;
-pub(super) mod sharding;
+pub(crate) mod sharding;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
-use self::admin::note_keys;
 use self::batching::Batcher;
 use self::sharding::{ShardingProof, is_cross_slot};
 use super::endpoint::{DriverConnection, Endpoint};
@@ -77,9 +76,6 @@ impl Connection {
 
     /// Runs a script with `EVALSHA`, and sends its source if it is missing. The caller enforces the time limit.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
-        if let Some(log) = &self.server.config.trial {
-            note_keys(log, &self.server.config, command);
-        }
         // The first refusal shows that the server checks slots, so this ends with the second try.
         loop {
             let checks_slots = self.checks_slots();

@@ -28,7 +28,7 @@ use crate::error::Refusal;
 pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.lua"));
 
 /// The start of the keys of a probe.
-pub(in crate::backend::redis) const PROBE_PREFIX: &str = "lockkeeper_probe:";
+pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
 /// How many keys route the search. They all miss a server with a tenth of the keys in one deployment of 850.
 const ROUTES: usize = 64;
@@ -47,7 +47,7 @@ const CROSS_SLOT: &str = "CROSSSLOT";
 
 /// How the keys behind one address are spread over servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::backend::redis) enum Sharding {
+pub(crate) enum Sharding {
     /// One server has all keys.
     None,
     /// The server checks slots, as a cluster does.

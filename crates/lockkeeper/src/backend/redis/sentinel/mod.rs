@@ -4,7 +4,6 @@
 //! that server confirms that it is a master. [`watch`] subscribes to failover announcements. A failover retires the
 //! old [`Endpoint`]: the client stops using its connections and stops waiting for their replies.
 
-mod survey;
 mod watch;
 
 use std::sync::{Arc, Mutex};
@@ -16,7 +15,6 @@ use redis::Value;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-pub(super) use self::survey::SentinelSurvey;
 use super::config::{RedisConfig, SentinelConfig};
 use super::endpoint::{Endpoint, connect};
 use super::refusal::{not_connected, server_refused};
@@ -170,4 +168,12 @@ impl Sentinels {
         }
         endpoint
     }
+}
+
+/// Returns the address of each sentinel with its reply to `SENTINEL MASTER`, or `None` without sentinels.
+#[cfg(feature = "doctor")]
+pub(crate) async fn ask_each(config: &RedisConfig) -> Option<Vec<(String, Result<Value, StepError>)>> {
+    let sentinels = &Sentinels::new(config, config.sentinels()?);
+    let ask = |one| async move { (RedisConfig::server(one), sentinels.query(one, "MASTER").await) };
+    Some(futures_util::future::join_all(sentinels.members.iter().map(ask)).await)
 }

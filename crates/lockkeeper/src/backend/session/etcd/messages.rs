@@ -29,8 +29,6 @@ rpcs! {
     "Lease/LeaseKeepAlive": KeepAliveRequest => LeaseResponse,
     "Lease/LeaseTimeToLive": TimeToLiveRequest => TimeToLiveResponse,
     "Auth/Authenticate": AuthenticateRequest => AuthenticateResponse,
-    "Maintenance/Status": StatusRequest => StatusResponse,
-    "Cluster/MemberList": MemberListRequest => MemberListResponse,
 }
 
 #[derive(Clone, Message)]
@@ -282,36 +280,4 @@ pub(super) struct KeyEvent {
     pub(super) is_deletion: bool,
     #[prost(message, required, tag = "2")]
     pub(super) kv: KeyValue,
-}
-
-#[derive(Clone, Message)]
-pub(super) struct StatusRequest {}
-
-#[derive(Clone, Message)]
-pub(super) struct StatusResponse {
-    #[prost(message, required, tag = "1")]
-    pub(super) header: ResponseHeader,
-    #[prost(string, tag = "2")]
-    pub(super) version: String,
-    #[prost(uint64, tag = "4")]
-    pub(super) leader: u64,
-    #[prost(string, repeated, tag = "8")]
-    pub(super) errors: Vec<String>,
-}
-
-#[derive(Clone, Message)]
-pub(super) struct MemberListRequest {}
-
-#[derive(Clone, Message)]
-pub(super) struct MemberListResponse {
-    #[prost(message, required, tag = "1")]
-    pub(super) header: ResponseHeader,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) members: Vec<ListedMember>,
-}
-
-#[derive(Clone, Message)]
-pub(super) struct ListedMember {
-    #[prost(bool, tag = "5")]
-    pub(super) is_learner: bool,
 }

@@ -9,28 +9,25 @@ mod fence;
 mod group;
 mod keys;
 mod lease;
+#[cfg(feature = "doctor")]
+pub(crate) mod member;
 mod messages;
 mod mirror;
 mod queue;
 mod read;
 mod session;
 mod status;
-mod survey;
 mod transport;
 mod txn;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::FutureExt;
-
 use self::client::EtcdClient;
 use self::session::EtcdSession;
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::consensus;
-use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFacts, SessionFuture};
+use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
-use crate::engine::diagnosis::Diagnosis;
 use crate::error::Error;
 
 /// The members of an etcd cluster. All sessions share one connection, and one more for their heartbeats.
@@ -65,11 +62,6 @@ impl Ensemble for EtcdCluster {
             self.client.connection().await?;
             Ok(Some(Arc::clone(&self.client) as _))
         })
-    }
-
-    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
-        let survey = |member| survey::survey(Arc::clone(&self.client.config), member).boxed();
-        consensus::diagnose(&self.client.config, survey, session).boxed()
     }
 
     fn round_trips(&self) -> u64 {

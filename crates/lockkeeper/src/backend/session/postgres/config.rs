@@ -66,7 +66,7 @@ pub(crate) struct PostgresConfig {
     /// A host that starts with a slash is the folder of a unix socket.
     pub(crate) session: SessionConfig,
     /// Everything for the driver but the login.
-    pub(super) driver: tokio_postgres::Config,
+    pub(crate) driver: tokio_postgres::Config,
     pub(super) schema: String,
     /// The schema as it is written in SQL.
     pub(super) quoted_schema: String,
@@ -121,7 +121,7 @@ impl PostgresConfig {
         })
     }
 
-    pub(super) fn checks_certificate(&self) -> bool {
+    pub(crate) fn checks_certificate(&self) -> bool {
         let tls = self.session.options.tls.as_ref();
         tls.is_some_and(|tls| tls.certificate_check != CertificateCheck::None)
     }

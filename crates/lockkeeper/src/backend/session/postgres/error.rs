@@ -97,7 +97,7 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
 pub(super) const PRIMARY_ADVICE: &str =
     "name the primary in the URL, or all servers, as in postgres://one,two/database";
 
-pub(super) fn rights_advice(config: &PostgresConfig) -> String {
+pub(crate) fn rights_advice(config: &PostgresConfig) -> String {
     let (name, user) = (&config.schema, config.session.options.login.user.as_deref());
     let role = format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""));
     format!(
@@ -107,7 +107,7 @@ pub(super) fn rights_advice(config: &PostgresConfig) -> String {
     )
 }
 
-pub(super) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
+pub(crate) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
     let detail = format!("Lockkeeper's procedure gave an unknown reply: {error}; drop its schema, which was changed");
     StepError::possible(Cause::Refused(Refusal::Unsupported, detail))
 }

@@ -7,11 +7,10 @@ mod calls;
 mod config;
 mod connection;
 mod database;
-mod error;
+pub(crate) mod error;
 mod listen;
 mod rows;
 mod session;
-mod survey;
 mod transaction;
 mod watch;
 
@@ -24,9 +23,8 @@ pub(crate) use self::config::PostgresConfig;
 use self::database::PostgresDatabase;
 use self::session::PostgresSession;
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFacts, SessionFuture};
+use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
-use crate::engine::diagnosis::Diagnosis;
 
 /// The hosts in a URL, of which one is the primary.
 #[derive(Debug)]
@@ -59,11 +57,35 @@ impl Ensemble for PostgresServers {
         })
     }
 
-    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
-        Box::pin(survey::diagnose(&self.database, session))
-    }
-
     fn round_trips(&self) -> u64 {
         self.database.search.round_trips.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(feature = "doctor")]
+impl PostgresServers {
+    pub(crate) fn config(&self) -> &PostgresConfig {
+        &self.database.search.config
+    }
+
+    /// Runs a query on one host, which may be a standby. The query takes the schema's name, and returns one text.
+    pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, crate::engine::StepError> {
+        let (config, host) = (
+            &self.database.search.config,
+            crate::connect::HostSearch::of(std::slice::from_ref(host)),
+        );
+        let connection = connection::PostgresConnection::open(config, host, None, false).await?;
+        let row = connection
+            .query(sql, &[(&config.schema, tokio_postgres::types::Type::TEXT)])
+            .await?;
+        connection::column(&row, 0)
+    }
+
+    /// Whether `LISTEN` succeeds and delivers nothing, as through a pooler.
+    pub(crate) async fn drops_notifications(&self) -> bool {
+        matches!(
+            listen::listen(&self.database, calls::random_id(), Arc::new(|_| {})).await,
+            Ok(None)
+        )
     }
 }

@@ -14,7 +14,6 @@ mod probe;
 mod read;
 mod session;
 mod size;
-mod survey;
 mod tree;
 mod tunnel;
 mod watch;
@@ -23,24 +22,27 @@ mod write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::FutureExt;
-
 pub(crate) use self::members::ZooKeeperEnsemble;
 use self::session::ZooKeeperSession;
-use crate::backend::session::consensus;
-use crate::backend::session::store::{Ensemble, Session, SessionFacts, SessionFuture};
-use crate::engine::diagnosis::Diagnosis;
+use crate::backend::session::store::{Ensemble, Session, SessionFuture};
 
 impl Ensemble for ZooKeeperEnsemble {
     fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
         Box::pin(async { Ok(ZooKeeperSession::open(self).await? as _) })
     }
 
-    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
-        consensus::diagnose(&self.config, |member| survey::survey(self, member).boxed(), session).boxed()
-    }
-
     fn round_trips(&self) -> u64 {
         self.round_trips.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(feature = "doctor")]
+impl ZooKeeperEnsemble {
+    /// Reads a node outside of the URL's path, in a session of its own. Returns `None` if the read fails.
+    pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
+        let (connection, _) = self.connect(None).await?;
+        let node = connection.run(async |client| client.get_data(path).await).await;
+        drop(connection.end_session().await);
+        Ok(node.ok().map(|(data, _)| data))
     }
 }

@@ -4,13 +4,18 @@ use std::time::Duration;
 
 use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, independent_masters, wait_until};
+use lockkeeper_testkit::{
+    ManagedRedis, Matcher, Proxy, RedisServer, Restriction, independent_masters, wait_until, with_parameters,
+};
 
 use super::cluster::patient_cluster;
 
+/// The doctor takes its time limits from this one, and no stall of the machine outlasts it.
+pub(crate) const PATIENT: &str = "connect-limit=20s";
+
 async fn diagnose(url: &str) -> Diagnosis {
     Keeper::builder()
-        .diagnose(url, Some("shop:[order]"))
+        .diagnose(&with_parameters(url, PATIENT), Some("shop:[order]"))
         .await
         .unwrap()
         .remove(0)
@@ -39,18 +44,28 @@ fn assert_trial(report: &Diagnosis, what: &str, verdict: Verdict, detail: &str) 
 /// The objects may be slow, because the machine may be busy.
 #[track_caller]
 fn assert_healthy(report: &Diagnosis) {
-    for id in ["cannot-lock", "cannot-operate", "permissions"] {
+    for id in ["cannot-lock", "cannot-operate", "permissions", "missing-commands"] {
         assert_eq!(severity(report, id), None, "{report:#?}");
     }
     for what in ["renewal", "signal", "clean-up"] {
         assert_trial(report, what, Verdict::Works, "");
     }
-    assert!(report.trials.len() >= 17, "{report:#?}");
+    assert!(report.trials.len() >= 16, "{report:#?}");
 }
 
-async fn assert_empty(servers: impl IntoIterator<Item = &RedisServer>) {
+async fn lasting_keys(server: &RedisServer) -> Vec<String> {
+    let mut lasting = Vec::new();
+    for key in server.keys().await {
+        if server.query::<i64>(redis::cmd("PTTL").arg(&key)).await == -1 {
+            lasting.push(key);
+        }
+    }
+    lasting
+}
+
+async fn assert_all_expires(servers: impl IntoIterator<Item = &RedisServer>) {
     for server in servers {
-        assert_eq!(server.keys().await, [""; 0]);
+        assert_eq!(lasting_keys(server).await, [""; 0]);
     }
 }
 
@@ -69,19 +84,19 @@ async fn everything_works_on_one_server() {
     assert_healthy(&report);
     assert_eq!(with_verdict(&report, Verdict::Unsupported), [""; 0]);
     assert!(server.calls("ping").await > 0);
-    assert_empty([&server]).await;
+    assert_all_expires([&server]).await;
 }
 
 #[test(timed)]
 async fn everything_works_on_a_cluster() {
     let cluster = patient_cluster(3).await;
     assert_healthy(&diagnose(&cluster.url()).await);
-    assert_empty(cluster.nodes()).await;
+    assert_all_expires(cluster.nodes()).await;
 
     // One node alone refuses most names.
     let report = diagnose(&cluster.master(0).url()).await;
     assert_trial(&report, "renewal", Verdict::Fails, "redis+cluster://");
-    assert_empty(cluster.nodes()).await;
+    assert_all_expires(cluster.nodes()).await;
 }
 
 #[test(stores)]
@@ -90,7 +105,7 @@ async fn a_quorum_names_what_it_does_not_offer() {
     let report = diagnose(&url).await;
     assert_healthy(&report);
     assert_trial(&report, "semaphore", Verdict::Unsupported, "use one server");
-    assert_empty(&servers).await;
+    assert_all_expires(&servers).await;
 }
 
 #[test(stores)]
@@ -99,7 +114,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
     let rules: Vec<_> = rules.split_once("```").unwrap().0.split_whitespace().collect();
     let (server, url) = user(&rules.join(" "));
-    let report = diagnose(&lockkeeper_testkit::with_parameters(&url, "prefix=shop:")).await;
+    let report = diagnose(&with_parameters(&url, "prefix=shop:")).await;
     assert_eq!(with_verdict(&report, Verdict::Fails), [""; 0], "{report:#?}");
     assert_eq!(severity(&report, "permissions"), Some(Severity::Note));
     let forbidden = with_verdict(&report, Verdict::Forbidden);
@@ -108,31 +123,60 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
         "{report:#?}"
     );
     assert!(!format!("{report:?}").contains("hunter2"));
-    assert_empty([&server]).await;
+    assert_all_expires([&server]).await;
 
     let without_prefix = Keeper::connect(&url).await.unwrap();
     let error = without_prefix.mutex("shop:order").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("?prefix="), "{error}");
 
+    let url = with_parameters(&url, PATIENT);
     let foreign = Keeper::builder().diagnose(&url, Some("store:order")).await.unwrap();
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
 
-#[test(stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait"])]
-async fn a_missing_command_is_found_by_the_trial_that_needs_it(lacking: &'static str) {
-    let (parameters, what, verdict, detail, id) = match lacking {
-        "-subscribe" => ("", "signal", Verdict::Slow, "NOPERM", "no-signals"),
-        "-ping" => ("", "heartbeat", Verdict::Slow, "'ping'", "no-signals"),
-        "-publish" => ("", "signal", Verdict::Slow, "delivered no signal", "no-signals"),
-        "-hdel -unlink" => ("", "mutex", Verdict::Fails, "releasing", "cannot-lock"),
-        "-scan" => ("", "listing", Verdict::Forbidden, "'scan'", "permissions"),
-        _ => ("?replicas=1", "mutex", Verdict::Forbidden, "'wait'", "permissions"),
+#[test(wire = ["-pexpire"], stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-lpos"], long = ["-evalsha"])]
+async fn a_missing_command_is_named_once(lacking: &'static str) {
+    use Severity::{Note, Serious, Warning};
+    let (what, verdict, wanted) = match lacking {
+        "-subscribe" => ("signal", Verdict::Slow, Note),
+        "-ping" => ("heartbeat", Verdict::Slow, Note),
+        "-publish" => ("signal", Verdict::Slow, Warning),
+        "-scan" => ("listing", Verdict::Forbidden, Note),
+        "-lpos" => ("renewal", Verdict::Works, Note),
+        _ => ("renewal", Verdict::Forbidden, Serious),
     };
     let (server, url) = user(&format!("~* &* +@all {lacking}"));
-    let report = diagnose(&(url + parameters)).await;
-    assert_trial(&report, what, verdict, detail);
-    assert!(severity(&report, id).is_some(), "{report:#?}");
-    assert_empty([&server]).await;
+    let report = diagnose(&(url + if lacking == "-wait" { "?replicas=1" } else { "" })).await;
+    let printed = format!("{report:#?}");
+    assert!(severity(&report, "missing-commands") >= Some(wanted), "{printed}");
+    assert!(
+        printed.contains(&format!("\"this user lacks {}\"", lacking.replace('-', "+"))),
+        "{printed}"
+    );
+    assert!(
+        !printed.contains("NOPERM") && !printed.contains("can't run"),
+        "{printed}"
+    );
+    if lacking != "-hdel -unlink" {
+        assert_trial(&report, what, verdict, "");
+    }
+    assert_eq!(
+        severity(&report, "cannot-lock").or(severity(&report, "permissions")),
+        None,
+        "{printed}"
+    );
+    if verdict == Verdict::Slow {
+        assert_eq!(severity(&report, "no-signals"), Some(Warning), "{printed}");
+    }
+    assert_all_expires([&server]).await;
+}
+
+#[test(stores)]
+async fn a_forbidden_channel_is_not_taken_for_a_missing_command() {
+    let (_server, url) = user("~* resetchannels +@all");
+    let report = diagnose(&url).await;
+    assert_trial(&report, "signal", Verdict::Slow, "NOPERM");
+    assert_eq!(severity(&report, "missing-commands"), None, "{report:#?}");
 }
 
 #[test(
@@ -146,7 +190,7 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
     assert_healthy(&report);
     assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
     assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
-    assert_empty(redis.servers()).await;
+    assert_all_expires(redis.servers()).await;
 }
 
 /// A keeper may open connections at its first lock. That delay says nothing about the objects.
@@ -156,7 +200,7 @@ async fn a_slow_first_lock_does_not_count_as_a_slow_trial() {
     let proxy = Proxy::start(server.address());
     let (url, first) = (
         proxy.url(),
-        proxy.on(Matcher::scripts().containing(":doctor-")).hold_replies(),
+        proxy.on(Matcher::scripts().containing(":first")).hold_replies(),
     );
     let (report, ()) = tokio::join!(diagnose(&url), async {
         first.fired().await;
@@ -203,12 +247,19 @@ async fn a_cancelled_diagnosis_cleans_up() {
     let server = RedisServer::start();
     let url = server.url();
     let has_keys = async |wanted: bool| {
-        let is_reached = async || server.keys().await.is_empty() != wanted;
+        let is_reached = async || {
+            lasting_keys(&server)
+                .await
+                .iter()
+                .any(|key| key.contains("fenced-mutex"))
+                == wanted
+        };
         wait_until("the keys", Duration::from_secs(30), is_reached).await;
     };
     tokio::select! {
-        report = diagnose(&url) => panic!("{report:#?}"),
+        biased;
         () = has_keys(true) => {}
+        report = diagnose(&url) => panic!("{report:#?}"),
     }
     has_keys(false).await;
 }

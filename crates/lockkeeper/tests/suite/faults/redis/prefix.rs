@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, LatchEnd, Verdict};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until, with_parameters};
 
+use super::doctor::PATIENT;
 use crate::fixture::deployment::{Checkout, Topology};
 
 async fn connect(url: &str, prefix: &str) -> Keeper {
@@ -92,10 +93,10 @@ async fn the_doctor_tries_every_object_under_the_prefix() {
     // This user may use the trials' names only with the prefix.
     let rules = "on >secret +@all &* ~*shop:trial:* ~lockkeeper_*";
     let server = RedisServer::builder().user("app", rules).start();
-    let url = format!("redis://app:secret@{}?prefix=shop:", server.address());
+    let url = format!("redis://app:secret@{}?prefix=shop:&{PATIENT}", server.address());
     let report = Keeper::builder().diagnose(&url, Some("trial")).await.unwrap().remove(0);
     let mut verdicts = report.trials.iter().map(|trial| trial.verdict);
-    assert!(verdicts.len() >= 17, "{report:#?}");
+    assert!(verdicts.len() >= 16, "{report:#?}");
     assert!(
         verdicts.all(|verdict| matches!(verdict, Verdict::Works | Verdict::Slow)),
         "{report:#?}"
@@ -104,7 +105,7 @@ async fn the_doctor_tries_every_object_under_the_prefix() {
 
 #[test]
 async fn the_doctor_counts_the_prefix_before_it_connects() {
-    let url = format!("redis://127.0.0.1:1?prefix={}", "p".repeat(100));
+    let url = format!("redis://127.0.0.1:1?prefix={}:", "p".repeat(100));
     let diagnosed = Keeper::builder().diagnose(&url, Some(&"n".repeat(400))).await;
     assert_invalid(diagnosed, "name: with its prefix it has");
 }

@@ -12,10 +12,10 @@ use super::super::*;
 use super::forbidding::Forbidding;
 use super::patterns::{channels, keys, specs};
 use crate::backend::recipes::samples;
-use crate::backend::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::base::name::Prefix;
 use crate::base::owner::OwnerSource;
 use crate::base::pattern::Pattern;
+use crate::doctor::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
     JOB_LOCK, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release, SEMAPHORE, Starving,

@@ -1,4 +1,4 @@
-//! Asks one member about itself, for a diagnosis.
+//! Checks one member of ZooKeeper.
 
 use std::sync::Arc;
 
@@ -6,38 +6,36 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::members::ZooKeeperEnsemble;
-use crate::backend::session::consensus::{MemberFacts, MemberRole};
+use super::consensus::{MemberFacts, MemberRole};
+use crate::backend::session::config::SessionConfig;
+use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+use crate::base::clock::SystemClock;
 use crate::connect::{HostAddress, HostSearch, TlsSettings};
+use crate::doctor::report::Severity::{Note, Serious};
+use crate::doctor::report::parse_version;
 use crate::engine::StepError;
-use crate::engine::diagnosis::Severity::{Note, Serious};
-use crate::engine::diagnosis::parse_version;
 
 const MAX_STATUS_BYTES: u64 = 4_096;
 
-pub(super) async fn survey(all: &ZooKeeperEnsemble, member: usize) -> Result<MemberFacts, StepError> {
-    let mut config = all.config.clone();
+pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<MemberFacts, StepError> {
+    let mut config = config.clone();
     config.members = vec![config.members.swap_remove(member)];
-    let alone = ZooKeeperEnsemble::new(&config, Arc::clone(&all.clock));
+    let alone = ZooKeeperEnsemble::new(&config, Arc::new(SystemClock));
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
     let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
     let reading = HostSearch {
         limit: config.options.response_limit,
         ..HostSearch::of(&config.members)
     };
-    let (connected, status) = join(alone.connect(None), reading.run(read)).await;
+    let (servers, status) = join(alone.read_node("/zookeeper/config"), reading.run(read)).await;
     let (status, mut facts) = (status.unwrap_or_default(), MemberFacts::new("ZooKeeper", "P10"));
-    let connection = match connected {
+    let servers = match servers {
         Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
-        connected => connected?.0,
+        servers => servers?,
     };
-    let listing = connection.run(async |client| client.get_data("/zookeeper/config").await);
-    let servers = listing.await;
-    drop(connection.end_session().await);
-
     // The node is empty on a standalone server.
     let count = |data: &[u8]| String::from_utf8_lossy(data).matches(":participant").count().max(1);
-    facts.voters = servers.ok().map(|(data, _)| count(&data));
+    facts.voters = servers.as_deref().map(count);
     add_status(&status, &mut facts);
     Ok(facts)
 }

@@ -1,36 +1,24 @@
-//! Asks one member about itself, for a diagnosis.
+//! Checks one member of etcd.
 
-use std::sync::Arc;
-
-use futures_util::FutureExt;
-
-use super::connection::MemberConnection;
-use super::messages::{MemberListRequest, StatusRequest};
-use super::status::has_no_leader;
+use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::consensus::{MemberFacts, MemberRole};
-use crate::connect::HostSearch;
+use crate::backend::session::etcd::member;
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::{Findings, parse_version};
 use crate::engine::StepError;
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
-use crate::engine::diagnosis::{Findings, parse_version};
 
 const UPDATE: &str = "Update to etcd 3.5.23, 3.6.5 or a later release.";
 
-pub(super) async fn survey(config: Arc<SessionConfig>, member: usize) -> Result<MemberFacts, StepError> {
+pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<MemberFacts, StepError> {
     let mut facts = MemberFacts::new("etcd", "P9");
-    let open = |address| MemberConnection::open(Arc::clone(&config), address, None).boxed();
-    let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {
-        Err(error) if has_no_leader(&error) => return Ok(facts.without_leader()),
-        opened => opened?,
+    let Some(replies) = member::query(config, index).await? else {
+        return Ok(facts.without_leader());
     };
-    if let Ok(list) = connection.call(&MemberListRequest {}).await {
-        facts.voters = Some(list.members.iter().filter(|member| !member.is_learner).count());
-        facts.cluster_id = Some(list.header.cluster_id);
-    }
+    (facts.cluster_id, facts.voters) = replies.cluster.unzip();
     let out = &mut facts.findings;
-    match connection.call(&StatusRequest {}).await {
+    match replies.status {
         Ok(status) => {
-            facts.role = Some(if status.leader == status.header.member_id {
+            facts.role = Some(if status.is_leader() {
                 MemberRole::Leader
             } else {
                 MemberRole::Follower

@@ -1,8 +1,8 @@
 //! Classifies a deployment by the best guarantee that it can give.
 
 use super::facts::ServerFacts;
-use super::replication::stops_when_isolated;
-use crate::engine::diagnosis::Guarantee;
+use crate::backend::redis::isolation::stops_when_isolated;
+use crate::doctor::report::Guarantee;
 
 #[cfg(all(test, repository))]
 pub(super) const IDS: [&str; 9] = [

@@ -3,13 +3,18 @@
 //! [`facts`] queries a server. The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`]
 //! turn these facts into findings, without any I/O.
 //! [`quorum`] and [`cluster`] check several masters together. [`guarantee`] classifies the deployment.
+//!
+//! [`permissions`] knows what a user needs, and [`access`] finds out what this user lacks.
 
+mod access;
 mod clocks;
 mod cluster;
 mod facts;
 mod guarantee;
+pub(crate) mod permissions;
 mod quorum;
 mod replication;
+mod sentinel_views;
 mod sentinels;
 mod server;
 mod versions;
@@ -19,11 +24,11 @@ mod tests;
 
 use futures_util::future::{BoxFuture, join_all};
 
+pub(super) use self::access::Masters;
 use self::facts::ServerFacts;
-pub(super) use self::replication::stops_when_isolated;
-use super::config::{Deployment, RedisConfig};
-use super::permissions::confining_rule;
-use crate::engine::diagnosis::{Diagnosis, Findings, parse_version};
+use self::permissions::confining_rule;
+use crate::backend::redis::{Deployment, RedisConfig};
+use crate::doctor::report::{Diagnosis, Findings, parse_version};
 use crate::error::{Error, Refusal};
 
 /// The checks of one server. Findings of equal severity are reported in this order.
@@ -41,15 +46,18 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     server::check_visibility,
 ];
 
+/// The diagnoses of a deployment, and the masters that replied.
+type Diagnosed = (Vec<Diagnosis>, Masters);
+
 /// Checks which guarantee a deployment gives, and what weakens it. This only reads, and takes about a second.
 ///
 /// For a quorum or a cluster, the first diagnosis covers the whole deployment. One for each master follows, including
 /// cluster masters that the URL does not name. An unreachable master is then a finding, not an error.
-pub(crate) async fn diagnose(deployment: Deployment) -> Result<Vec<Diagnosis>, Error> {
+pub(super) async fn diagnose(deployment: Deployment) -> Result<Diagnosed, Error> {
     match deployment {
         Deployment::One(config) => {
             let (diagnosis, facts) = diagnose_server(*config).await?;
-            Ok(vec![with_acl_rule(diagnosis, facts.as_slice())])
+            Ok(with_masters(vec![diagnosis], facts.as_slice()))
         }
         Deployment::Cluster(seeds) => cluster::diagnose(&seeds).await,
         Deployment::Quorum(config) => Ok(quorum::diagnose(&config.nodes).await),
@@ -86,7 +94,7 @@ async fn diagnose_masters(
     masters: &[RedisConfig],
     report_unreachable: fn(&str, &mut Findings),
     of_whole: impl FnOnce(&str, &[ServerFacts]) -> Diagnosis,
-) -> Vec<Diagnosis> {
+) -> Diagnosed {
     let results = join_all(masters.iter().map(|master| diagnose_server(master.clone()))).await;
     let servers: Vec<_> = masters.iter().map(RedisConfig::server).collect();
     let (mut diagnoses, mut reached) = (Vec::new(), Vec::new());
@@ -96,18 +104,19 @@ async fn diagnose_masters(
         diagnoses.push(diagnosis);
         reached.extend(facts);
     }
-    diagnoses.insert(0, with_acl_rule(of_whole(&servers.join(", "), &reached), &reached));
-    diagnoses
+    diagnoses.insert(0, of_whole(&servers.join(", "), &reached));
+    with_masters(diagnoses, &reached)
 }
 
-/// Adds the rule that confines a user to the URL's prefix on these servers.
-fn with_acl_rule(whole: Diagnosis, servers: &[ServerFacts]) -> Diagnosis {
-    let nodes: Vec<_> = servers.iter().map(|facts| &facts.config).collect();
+/// Adds the masters, and to the first diagnosis the rule that confines a user to the URL's prefix on them.
+fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagnosed {
     let is_sharded = |facts: &ServerFacts| {
         facts.config.of_cluster && parse_version(facts.program_and_version().1) >= Some((7, 0, 0))
     };
-    Diagnosis {
-        acl_rule: confining_rule(&nodes, servers.iter().all(is_sharded)),
-        ..whole
-    }
+    let masters = Masters {
+        nodes: reached.iter().map(|facts| facts.config.clone()).collect(),
+        is_sharded: reached.iter().all(is_sharded),
+    };
+    diagnoses[0].acl_rule = confining_rule(&masters.nodes, masters.is_sharded);
+    (diagnoses, masters)
 }

@@ -1,15 +1,45 @@
 //! Checks of a cluster as a whole.
 
+use futures_util::future::join_all;
+
 use super::facts::ServerFacts;
-use super::{Diagnosis, diagnose_masters, guarantee};
-use crate::backend::redis::cluster::ClusterSurvey;
-use crate::backend::redis::config::RedisConfig;
-use crate::engine::diagnosis::Severity::{Serious, Warning};
-use crate::engine::diagnosis::{Findings, counted};
+use super::{Diagnosed, Diagnosis, diagnose_masters, guarantee};
+use crate::backend::redis::RedisConfig;
+use crate::backend::redis::cluster::map::SlotMap;
+use crate::backend::redis::slot::SLOTS;
+use crate::connect::url::invalid;
+use crate::doctor::report::Severity::{Serious, Warning};
+use crate::doctor::report::{Findings, counted};
 use crate::error::Error;
 
+/// What the seed nodes report about their cluster.
+struct ClusterSurvey {
+    masters: Vec<RedisConfig>,
+    unassigned_slots: usize,
+    /// The addresses of the seeds that returned no slot map.
+    silent: Vec<String>,
+}
+
+impl ClusterSurvey {
+    /// Queries all seeds concurrently. One reply is enough.
+    async fn of(seeds: &[RedisConfig]) -> Result<Self, Error> {
+        let maps = join_all(seeds.iter().map(SlotMap::read)).await;
+        let (mut found, mut silent) = (Err(invalid("a cluster needs at least one node")), Vec::new());
+        for (seed, map) in seeds.iter().zip(maps) {
+            silent.extend(map.is_err().then(|| seed.server()));
+            found = found.or(map.map(|map| (seed, map)));
+        }
+        let (seed, map) = found?;
+        Ok(Self {
+            masters: map.masters_like(seed),
+            unassigned_slots: (0..SLOTS).filter(|slot| map.master_of(*slot).is_none()).count(),
+            silent,
+        })
+    }
+}
+
 /// Returns the diagnosis of the whole cluster, followed by those of its masters. One reachable seed is enough.
-pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Vec<Diagnosis>, Error> {
+pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Diagnosed, Error> {
     let survey = ClusterSurvey::of(seeds).await?;
     let masters = survey.masters.len();
     let of_whole = |servers: &str, reached: &[ServerFacts]| {

@@ -5,15 +5,17 @@ use std::time::Duration;
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 
 use super::*;
-use crate::engine::diagnosis::Severity;
+use crate::doctor::report::Severity;
 
 mod cluster;
 mod proxies;
 mod quorum;
 mod sentinels;
 
+/// The doctor waits this long for each reply too, so no stall of the machine makes it fail.
 async fn settings(url: &str) -> Result<Vec<Diagnosis>, Error> {
-    crate::Keeper::builder().diagnose(url, None).await
+    let url = lockkeeper_testkit::with_parameters(url, "connect-limit=20s");
+    crate::Keeper::builder().diagnose(&url, None).await
 }
 
 async fn diagnosis(url: &str) -> Diagnosis {
@@ -197,7 +199,7 @@ async fn checks_that_the_user_may_not_run_are_reported() {
 
 #[test(wire)]
 fn the_guide_has_every_row() {
-    let guide = include_str!("../../../../guide/failover.md");
+    let guide = include_str!("../../../guide/failover.md");
     let (table, shown) = guide.split_once("| shown by |").unwrap();
     for id in guarantee::IDS {
         assert!(

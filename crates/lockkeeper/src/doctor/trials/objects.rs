@@ -1,21 +1,30 @@
 //! Tries each object: one keeper acquires it, and a second one is refused, waits, and gets it after the release.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, try_join};
+use futures_util::future::{BoxFuture, Either, select, try_join};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::bench::{Bench, CALL_LIMIT, LEASE, Shortfall, TrialResult, failed, judged};
+use super::bench::{Bench, SIGNAL_LIMIT, Shortfall, TrialResult, failed, pass};
+use crate::doctor::report::{Trial, Verdict};
 use crate::engine::Layout;
-use crate::engine::diagnosis::{Trial, Verdict};
 use crate::error::{Error, rounded};
 use crate::keeper::Keeper;
 
+pub(super) const MUTEX: &str = "mutex";
+const FENCED_MUTEX: &str = "fenced mutex";
 pub(super) const SEMAPHORE: &str = "semaphore";
 pub(super) const LATCH: &str = "latch";
+const COUNTING_SEMAPHORE: &str = "counting semaphore";
+const BARRIER: &str = "barrier";
 
-pub(super) const NOT_WOKEN: &str = "no signal woke the waiter, but only its timer";
+/// The trials that leave keys on Redis which their keepers do not remove.
+pub(in crate::doctor) const LEAVING_KEYS: [&str; 3] = [FENCED_MUTEX, COUNTING_SEMAPHORE, BARRIER];
+
+pub(super) const NOT_WOKEN: &str = "no signal woke the waiter";
 
 /// The time in which the second keeper starts to wait.
 const QUEUEING_TIME: Duration = Duration::from_millis(200);
@@ -23,8 +32,8 @@ const QUEUEING_TIME: Duration = Duration::from_millis(200);
 /// A waiter without signals needs longer than this, because it retries once a second.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// How long a waiter relies on its signal.
-const SIGNAL_LIMIT: Duration = Duration::from_millis(2_500);
+/// By how much each hold is extended.
+pub(super) const EXTENSION: Duration = Duration::from_secs(30);
 
 /// Removes a semaphore even if the trial is killed.
 const PERMITS_TTL: Duration = Duration::from_secs(60);
@@ -48,7 +57,7 @@ macro_rules! releasing {
     ($guard:expr) => {{
         let guard = $guard;
         Ok(Box::pin(async move {
-            guard.extend(LEASE.duration()).await?;
+            guard.extend(EXTENSION).await?;
             guard.unlock().await.map(drop)
         }) as Releasing)
     }};
@@ -59,37 +68,41 @@ macro_rules! acquiring {
     ($object:ident $(($layout:expr))?, $method:ident) => {
         |call| Box::pin(async move {
             let handle = call.keeper.$object(call.name)$(.layout($layout))?;
-            releasing!(handle.lease(LEASE).wait(call.wait).$method().await?)
+            releasing!(handle.wait(call.wait).$method().await?)
         })
     };
 }
 
 const OBJECTS: [(&str, AcquireFn); 10] = [
-    ("mutex", acquiring!(mutex, lock)),
+    (MUTEX, acquiring!(mutex, lock)),
     ("plain mutex", acquiring!(mutex(Layout::Plain), lock)),
-    ("fenced mutex", acquiring!(fenced_mutex, lock)),
+    (FENCED_MUTEX, acquiring!(fenced_mutex, lock)),
     ("fair mutex", acquiring!(fair_mutex, lock)),
     ("job lock", job_lock),
     ("read-write lock", rwlock),
     (SEMAPHORE, semaphore),
-    ("counting semaphore", counting_semaphore),
+    (COUNTING_SEMAPHORE, counting_semaphore),
     ("election", acquiring!(election, campaign)),
     (LATCH, latch),
 ];
 
-pub(super) fn trials(bench: &Bench) -> Vec<BoxFuture<'_, Trial>> {
+pub(super) fn trials<'a>(bench: &'a Bench<'_>) -> Vec<BoxFuture<'a, Trial>> {
     let trial = |(what, acquire)| {
         compete(bench, what, acquire)
-            .map(move |result| judged(what, result))
+            .map(move |result| bench.access.judged(what, result))
             .boxed()
     };
     let mut trials = Vec::from(OBJECTS.map(trial));
-    trials.push(barrier(bench).map(|result| judged("barrier", result)).boxed());
+    trials.push(
+        barrier(bench)
+            .map(|result| bench.access.judged(BARRIER, result))
+            .boxed(),
+    );
     trials
 }
 
-async fn compete(bench: &Bench, what: &'static str, acquire: AcquireFn) -> TrialResult {
-    let (name, started) = (&*bench.name(what), Instant::now());
+async fn compete(bench: &Bench<'_>, what: &'static str, acquire: AcquireFn) -> TrialResult {
+    let (name, started) = (&*bench.plan.name(what), Instant::now());
     let call = |is_first, wait| {
         let keeper = if is_first { &bench.first } else { &bench.second };
         acquire(Competitor {
@@ -102,33 +115,37 @@ async fn compete(bench: &Bench, what: &'static str, acquire: AcquireFn) -> Trial
     let release = call(true, Duration::ZERO).await?;
     let acquiring = started.elapsed();
     match call(false, Duration::ZERO).await {
-        Ok(_) => return Err(Shortfall(Verdict::Fails, "two clients held it at once".to_owned())),
+        Ok(_) => return Err(Shortfall::new(Verdict::Fails, "two clients held it at once")),
         Err(error) if error.is_contention() => {}
         Err(error) => return Err(failed("competing")(error)),
     }
+    let (on_release, was_released) = oneshot::channel::<()>();
     let release = async {
         sleep(QUEUEING_TIME).await;
         let started = Instant::now();
-        release
-            .await
-            .map(|()| started)
-            .map_err(failed("extending and releasing"))
+        release.await.map_err(failed("extending and releasing"))?;
+        drop(on_release);
+        Ok(started)
     };
     let wait = async {
-        let acquired = match call(false, SIGNAL_LIMIT).await {
-            // If only the signal was missing, a new call finds the object free.
-            Err(error) if error.is_contention() => call(false, CALL_LIMIT - SIGNAL_LIMIT).await,
-            acquired => acquired,
+        let limit = bench.plan.call_limit();
+        let overdue = pin!(was_released.then(|_| pass(SIGNAL_LIMIT)));
+        let (acquired, was_woken) = match select(call(false, limit + SIGNAL_LIMIT), overdue).await {
+            Either::Left((acquired, _)) => (acquired, true),
+            // The waiter's timer takes up to 30 seconds, but a new call asks at once.
+            Either::Right(((), waiting)) => {
+                drop(waiting);
+                (call(false, limit).await, false)
+            }
         };
-        let release = acquired.map_err(failed("waiting"))?;
-        let woken = Instant::now();
+        let (release, woken) = (acquired.map_err(failed("waiting"))?, Instant::now());
         release.await.map_err(failed("extending and releasing"))?;
-        Ok(woken)
+        Ok::<_, Shortfall>((woken, was_woken))
     };
-    let (released, woken) = try_join(release, wait).await?;
+    let (released, (woken, was_woken)) = try_join(release, wait).await?;
     let passing = woken - released;
-    if passing > SIGNAL_LIMIT - SLOW && acquiring < SIGNAL_LIMIT / 2 {
-        return Err(Shortfall(Verdict::Slow, NOT_WOKEN.to_owned()));
+    if !was_woken && acquiring < SIGNAL_LIMIT / 2 {
+        return Err(Shortfall::new(Verdict::Slow, NOT_WOKEN));
     }
     let (first, second) = (rounded(acquiring), rounded(passing));
     timed(
@@ -141,19 +158,13 @@ fn timed(longest: Duration, detail: String) -> TrialResult {
     if longest < SLOW {
         Ok(detail)
     } else {
-        Err(Shortfall(Verdict::Slow, detail))
+        Err(Shortfall::new(Verdict::Slow, detail))
     }
 }
 
 fn job_lock(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let started = call
-            .keeper
-            .job_lock(call.name)
-            .lease(LEASE)
-            .wait(call.wait)
-            .try_start()
-            .await?;
+        let started = call.keeper.job_lock(call.name).wait(call.wait).try_start().await?;
         let name = call.name.to_owned();
         releasing!(started.ok_or(Error::Busy { name, time_left: None })?)
     })
@@ -161,7 +172,7 @@ fn job_lock(call: Competitor<'_>) -> Acquiring<'_> {
 
 fn rwlock(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let lock = call.keeper.rwlock(call.name).lease(LEASE).wait(call.wait);
+        let lock = call.keeper.rwlock(call.name).wait(call.wait);
         if call.is_first {
             releasing!(lock.read().await?)
         } else {
@@ -172,7 +183,7 @@ fn rwlock(call: Competitor<'_>) -> Acquiring<'_> {
 
 fn semaphore(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let semaphore = call.keeper.semaphore(call.name).lease(LEASE).wait(call.wait);
+        let semaphore = call.keeper.semaphore(call.name).wait(call.wait);
         if call.is_first {
             semaphore.try_set_permits_for(1, PERMITS_TTL).await?;
         }
@@ -204,11 +215,11 @@ fn latch(call: Competitor<'_>) -> Acquiring<'_> {
     })
 }
 
-async fn barrier(bench: &Bench) -> TrialResult {
+async fn barrier(bench: &Bench<'_>) -> TrialResult {
     let started = Instant::now();
     let [first, second] = [&bench.first, &bench.second].map(|keeper| {
-        let barrier = keeper.barrier(bench.name("barrier"), 2);
-        barrier.lease(LEASE.duration()).limit(CALL_LIMIT)
+        let barrier = keeper.barrier(bench.plan.name(BARRIER), 2);
+        barrier.limit(bench.plan.call_limit())
     });
     try_join(first.wait(), second.wait()).await?;
     let took = started.elapsed();

@@ -1,24 +1,16 @@
 //! Diagnoses PostgreSQL: what a failover does, and what slows or blocks the keeper.
 
-use std::slice::from_ref;
-use std::sync::Arc;
-
 use futures_util::future::join_all;
 use serde::Deserialize;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::types::Type;
 
-use super::calls::random_id;
-use super::config::PostgresConfig;
-use super::connection::{PostgresConnection, column};
-use super::database::PostgresDatabase;
-use super::error::{malformed_reply, rights_advice};
-use super::listen::listen;
-use crate::backend::session::store::{SessionFacts, SessionFuture};
-use crate::connect::HostSearch;
+use super::SessionFacts;
+use crate::backend::session::postgres::error::{malformed_reply, rights_advice};
+use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
+use crate::backend::session::store::SessionFuture;
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
 use crate::engine::StepError;
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
-use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
 
 /// While a snapshot is this many transactions old, a contended name is several times slower.
 const OLD_SNAPSHOT: u64 = 10_000;
@@ -89,12 +81,12 @@ const SYNCHRONOUS: Guarantee = Guarantee {
 
 /// Returns the diagnosis of the primary, followed by those of the other hosts in the URL.
 pub(super) async fn diagnose(
-    database: &PostgresDatabase,
+    servers: &PostgresServers,
     session: SessionFuture<'_, SessionFacts>,
 ) -> Result<Vec<Diagnosis>, StepError> {
     // The session comes first, because it creates the schema.
-    let (config, session) = (&database.search.config, session.await);
-    let surveys = join_all(config.session.members.iter().map(|host| survey(config, host))).await;
+    let (config, session) = (servers.config(), session.await);
+    let surveys = join_all(config.session.members.iter().map(|host| survey(servers, host))).await;
     let mut hosts = Vec::from_iter(config.session.addresses().into_iter().zip(surveys));
     let is_primary = |(_, facts): &(_, Result<PostgresFacts, _>)| facts.as_ref().is_ok_and(|facts| !facts.is_standby);
     let primaries = hosts.iter().filter(|host| is_primary(host)).count();
@@ -110,7 +102,7 @@ pub(super) async fn diagnose(
     let guarantee = check_failover(&facts, standbys, primaries, &mut out);
     check_server(config, &facts, &mut out);
     check_security(config, &mut out);
-    if matches!(listen(database, random_id(), Arc::new(|_| {})).await, Ok(None)) {
+    if servers.drops_notifications().await {
         out.add(
             Note,
             "pooler",
@@ -135,10 +127,8 @@ pub(super) async fn diagnose(
     Ok([whole].into_iter().chain(others).collect())
 }
 
-async fn survey(config: &Arc<PostgresConfig>, host: &(String, u16)) -> Result<PostgresFacts, StepError> {
-    let connection = PostgresConnection::open(config, HostSearch::of(from_ref(host)), None, false).await?;
-    let row = connection.query(FACTS, &[(&config.schema, Type::TEXT)]).await?;
-    serde_json::from_str(column(&row, 0)?).map_err(malformed_reply)
+async fn survey(servers: &PostgresServers, host: &(String, u16)) -> Result<PostgresFacts, StepError> {
+    serde_json::from_str(&servers.query(host, FACTS).await?).map_err(malformed_reply)
 }
 
 fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out: &mut Findings) -> Guarantee {

@@ -1,57 +1,54 @@
-//! Collects each sentinel's view of the master, for the diagnosis.
+//! Collects each sentinel's view of the master.
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use redis::Value;
 
-use super::Sentinels;
-use crate::backend::redis::config::{RedisConfig, SentinelConfig};
+use crate::backend::redis::{RedisConfig, sentinel};
 use crate::engine::Cause;
 
 /// The replies of all configured sentinels to `SENTINEL MASTER`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SentinelSurvey {
-    pub(crate) configured: usize,
+pub(super) struct SentinelSurvey {
+    pub(super) configured: usize,
     /// The addresses of the sentinels that did not reply.
-    pub(crate) silent: Vec<String>,
+    pub(super) silent: Vec<String>,
     /// How many sentinels replied with an error, usually for lack of a permission.
-    pub(crate) refused: usize,
-    pub(crate) views: Vec<SentinelView>,
+    pub(super) refused: usize,
+    pub(super) views: Vec<SentinelView>,
 }
 
 /// One sentinel's view of the master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SentinelView {
+pub(super) struct SentinelView {
     /// Host and port of the master.
-    pub(crate) master: String,
+    pub(super) master: String,
     /// How many sentinels must agree that the master is down.
-    pub(crate) quorum: usize,
+    pub(super) quorum: usize,
     /// How many other sentinels it knows.
-    pub(crate) others: usize,
+    pub(super) others: usize,
     /// The last known number of replicas, including unreachable ones.
-    pub(crate) replicas: u64,
+    pub(super) replicas: u64,
     /// Whether it considers the master down.
-    pub(crate) is_down: bool,
+    pub(super) is_down: bool,
 }
 
 impl SentinelSurvey {
-    /// Queries all sentinels concurrently, without writing anything.
-    pub(crate) async fn of(config: &RedisConfig, sentinels: &SentinelConfig) -> Self {
-        let sentinels = Sentinels::new(config, sentinels);
-        let asked = sentinels.members.iter().map(|one| sentinels.query(one, "MASTER"));
+    /// Queries all sentinels concurrently. Returns `None` if the URL names none.
+    pub(super) async fn of(config: &RedisConfig) -> Option<Self> {
+        let answers = sentinel::ask_each(config).await?;
         let mut survey = Self {
-            configured: sentinels.members.len(),
+            configured: answers.len(),
             ..Self::default()
         };
-        for (one, answer) in sentinels.members.iter().zip(join_all(asked).await) {
+        for (server, answer) in answers {
             match answer.map(parse_view) {
                 Ok(Some(view)) => survey.views.push(view),
                 Err(error) if matches!(error.cause, Cause::Refused(..)) => survey.refused += 1,
-                _ => survey.silent.push(one.server()),
+                _ => survey.silent.push(server),
             }
         }
-        survey
+        Some(survey)
     }
 }
 

@@ -4,20 +4,19 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Cmd, cmd};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use crate::backend::redis::config::RedisConfig;
+use super::sentinel_views::SentinelSurvey;
+use crate::backend::redis::RedisConfig;
+use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::connection::sharding::Sharding;
-use crate::backend::redis::connection::{Connection, admin};
 use crate::backend::redis::reply::{any_text, time_reply};
-use crate::backend::redis::sentinel::SentinelSurvey;
 use crate::error::Error;
 
 /// How many further connections are opened to detect a load balancer.
 const EXTRA_CONNECTIONS: usize = 3;
 const CLOCK_SAMPLES: usize = 10;
 const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_millis(80);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings that the checks need.
 const SETTINGS: [&str; 7] = [
@@ -52,8 +51,8 @@ impl ReplyFields {
     }
 
     /// Runs a command that replies with a map, or with `name:value` lines as `INFO` does.
-    async fn query(connection: &Connection, command: &Cmd) -> Result<Self, Error> {
-        let reply = admin::request(connection, command, REPLY_TIMEOUT).await?;
+    async fn query(connection: &AdminConnection, command: &Cmd) -> Result<Self, Error> {
+        let reply = connection.request(command).await?;
         let mut fields = BTreeMap::new();
         for (name, value) in reply.as_map_iter().into_iter().flatten() {
             fields.insert(any_text(name), any_text(value));
@@ -99,24 +98,21 @@ pub(super) struct ServerFacts {
 
 impl ServerFacts {
     pub(super) async fn gather(config: &RedisConfig) -> Result<Self, Error> {
-        let connection = &admin::connect(config.clone()).await?;
+        let connection = &AdminConnection::open(config).await?;
         let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
         let info = ReplyFields::query(connection, &cmd("INFO")).await.unwrap_or_default();
         let is_cluster = hello.is("mode", "cluster") || info.is("cluster_enabled", "1");
-        let (mut cluster_info, mut sentinels) = (None, None);
+        let mut cluster_info = None;
         if is_cluster {
             cluster_info = ReplyFields::query(connection, cmd("CLUSTER").arg("INFO")).await.ok();
         }
-        if let Some(configured) = config.sentinels() {
-            sentinels = Some(SentinelSurvey::of(config, configured).await);
-        }
-        let run_ids = distinct_run_ids(connection, &info).await;
+        let sentinels = SentinelSurvey::of(config).await;
+        let run_ids = distinct_run_ids(config, &info).await;
+        let sharding = connection.sharding().await.unwrap_or(Sharding::Unknown);
         Ok(Self {
             settings: read_settings(connection).await.unwrap_or_default(),
             unrestricted_publishers: unrestricted_publishers(connection).await,
-            sharding: timeout(REPLY_TIMEOUT, connection.sharding())
-                .await
-                .unwrap_or(Sharding::Unknown),
+            sharding,
             clock_samples: sample_clock(connection).await?,
             replica_clocks: replica_clocks(connection).await,
             config: config.clone(),
@@ -167,10 +163,10 @@ impl ServerFacts {
 }
 
 /// The run ids that several connections report. They differ behind a load balancer.
-async fn distinct_run_ids(first: &Connection, info: &ReplyFields) -> Vec<String> {
+async fn distinct_run_ids(config: &RedisConfig, info: &ReplyFields) -> Vec<String> {
     let mut run_ids = Vec::from_iter(info.text("run_id").map(str::to_owned));
     for _ in 0..EXTRA_CONNECTIONS {
-        if let Ok(connection) = Connection::open(&first.server).await {
+        if let Ok(connection) = AdminConnection::open(config).await {
             let info = ReplyFields::query(&connection, &cmd("INFO")).await.unwrap_or_default();
             let run_id = info.text("run_id").map(str::to_owned);
             run_ids.extend(run_id.filter(|run_id| !run_ids.contains(run_id)));
@@ -179,7 +175,7 @@ async fn distinct_run_ids(first: &Connection, info: &ReplyFields) -> Vec<String>
     run_ids
 }
 
-async fn read_settings(connection: &Connection) -> Result<ReplyFields, Error> {
+async fn read_settings(connection: &AdminConnection) -> Result<ReplyFields, Error> {
     let mut settings = ReplyFields::default();
     for name in SETTINGS {
         let setting = ReplyFields::query(connection, cmd("CONFIG").arg("GET").arg(name)).await?;
@@ -189,8 +185,8 @@ async fn read_settings(connection: &Connection) -> Result<ReplyFields, Error> {
 }
 
 /// The number of enabled users. `None` if one of them has restricted channels, or if `ACL LIST` is refused.
-async fn unrestricted_publishers(connection: &Connection) -> Option<usize> {
-    let reply = admin::request(connection, cmd("ACL").arg("LIST"), REPLY_TIMEOUT).await;
+async fn unrestricted_publishers(connection: &AdminConnection) -> Option<usize> {
+    let reply = connection.request(cmd("ACL").arg("LIST")).await;
     let mut users: Vec<_> = reply.ok()?.as_sequence()?.iter().map(any_text).collect();
     let has_rule = |user: &str, wanted: &str| user.split(' ').any(|rule| rule == wanted);
     users.retain(|user| has_rule(user, "on"));
@@ -198,16 +194,16 @@ async fn unrestricted_publishers(connection: &Connection) -> Option<usize> {
 }
 
 /// The server's time in microseconds, or `None` for an invalid reply.
-async fn server_time(connection: &Connection) -> Result<Option<i64>, Error> {
-    let reply = admin::request(connection, &cmd("TIME"), REPLY_TIMEOUT).await?;
+async fn server_time(connection: &AdminConnection) -> Result<Option<i64>, Error> {
+    let reply = connection.request(&cmd("TIME")).await?;
     Ok(time_reply(&reply).and_then(|micros| micros.try_into().ok()))
 }
 
 /// How many microseconds each reachable replica's clock is ahead, beyond what network latency can explain.
-async fn replica_clocks(master: &Connection) -> Vec<(String, i64)> {
+async fn replica_clocks(master: &AdminConnection) -> Vec<(String, i64)> {
     let mut offsets = Vec::new();
-    for config in admin::replicas(master).await {
-        if let Ok(replica) = admin::connect(config.clone()).await
+    for config in master.replicas().await {
+        if let Ok(replica) = AdminConnection::open(&config).await
             && let Ok(Some(before)) = server_time(master).await
             && let Ok(Some(time)) = server_time(&replica).await
             && let Ok(Some(after)) = server_time(master).await
@@ -218,9 +214,10 @@ async fn replica_clocks(master: &Connection) -> Vec<(String, i64)> {
     offsets
 }
 
-async fn sample_clock(connection: &Connection) -> Result<Vec<ClockSample>, Error> {
+async fn sample_clock(connection: &AdminConnection) -> Result<Vec<ClockSample>, Error> {
     let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
-    let now = || micros(Duration::from_nanos(connection.server.now().as_nanos()));
+    let began = Instant::now();
+    let now = || micros(began.elapsed());
     let mut samples = Vec::new();
     for _ in 0..CLOCK_SAMPLES {
         let (sent, server, received) = (now(), server_time(connection).await?, now());

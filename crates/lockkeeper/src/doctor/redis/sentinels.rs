@@ -1,8 +1,8 @@
 //! Checks that the sentinels can perform a failover, and that the client would follow it.
 
 use super::facts::ServerFacts;
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
-use crate::engine::diagnosis::{Findings, counted};
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::{Findings, counted};
 
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };

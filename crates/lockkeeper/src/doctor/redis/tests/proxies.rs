@@ -114,7 +114,7 @@ async fn a_server_that_falls_silent_is_unreachable() {
     let proxy = Proxy::start(server.address());
     let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(3).black_hole();
     let began = std::time::Instant::now();
-    let result = settings(&proxy.url()).await;
+    let result = crate::Keeper::builder().diagnose(&proxy.url(), None).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
     assert!(began.elapsed() < Duration::from_secs(6));
     drop(silent);

@@ -1,13 +1,9 @@
 //! Checks of a master's replicas, and of what a failover would do.
 
-use std::collections::BTreeMap;
-
 use super::facts::ServerFacts;
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
-use crate::engine::diagnosis::{Findings, counted};
-
-/// The highest `min-replicas-max-lag` with which an isolated master stops soon enough.
-const MAX_SAFE_LAG_SECS: u64 = 2;
+use crate::backend::redis::isolation::{isolated_write_secs, stops_when_isolated};
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::{Findings, counted};
 
 /// Checks whether missing replicas prevent grants.
 pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
@@ -73,16 +69,4 @@ pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
             .why(why)
             .remedy("Set min-replicas-to-write 1 and min-replicas-max-lag 1.");
     }
-}
-
-/// How long a master accepts writes after it loses its replicas, or `None` if it never stops.
-fn isolated_write_secs(settings: &BTreeMap<String, String>) -> Option<u64> {
-    // A zero in either setting disables the limit.
-    let enabled = |name| settings.get(name)?.parse::<u64>().ok().filter(|value| *value > 0);
-    enabled("min-replicas-to-write").and(enabled("min-replicas-max-lag"))
-}
-
-/// Whether a master with these settings refuses writes soon after it loses its replicas.
-pub(in crate::backend::redis) fn stops_when_isolated(settings: &BTreeMap<String, String>) -> bool {
-    isolated_write_secs(settings).is_some_and(|lag| lag <= MAX_SAFE_LAG_SECS)
 }

@@ -1,13 +1,13 @@
 //! Checks of a quorum as a whole, and of each of its nodes.
 
 use super::facts::ServerFacts;
-use super::{Diagnosis, diagnose_masters, guarantee};
-use crate::backend::redis::config::RedisConfig;
-use crate::engine::diagnosis::Severity::{Serious, Warning};
-use crate::engine::diagnosis::{Findings, counted};
+use super::{Diagnosed, Diagnosis, diagnose_masters, guarantee};
+use crate::backend::redis::RedisConfig;
+use crate::doctor::report::Severity::{Serious, Warning};
+use crate::doctor::report::{Findings, counted};
 
 /// Returns the diagnosis of the whole quorum, followed by those of its nodes.
-pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Vec<Diagnosis> {
+pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Diagnosed {
     let (count, majority) = (nodes.len(), nodes.len() / 2 + 1);
     let of_whole = |servers: &str, reached: &[ServerFacts]| {
         let size = format!("{count} nodes, majority of {majority}");

@@ -2,8 +2,8 @@
 
 use super::facts::ServerFacts;
 use crate::backend::redis::connection::sharding::Sharding;
-use crate::engine::diagnosis::Findings;
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+use crate::doctor::report::Findings;
+use crate::doctor::report::Severity::{Note, Serious, Warning};
 
 const DEFAULT_LEASE_SECS: u64 = 30;
 

@@ -1,8 +1,8 @@
 //! Checks of the servers' clocks. All times are in microseconds.
 
 use super::facts::{ClockSample, ServerFacts};
-use crate::engine::diagnosis::Findings;
-use crate::engine::diagnosis::Severity::{Serious, Warning};
+use crate::doctor::report::Findings;
+use crate::doctor::report::Severity::{Serious, Warning};
 
 /// The tolerated difference between the server's clock and the local one.
 const MAX_OFFSET: u64 = 1_000_000;

@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use super::RedisConfig;
-use super::connection::sharding::PROBE_PREFIX;
-use super::inspect::INSPECT;
-use super::process::RECORD_PREFIX;
-use super::slot::clock_key_with;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
+use crate::backend::redis::RedisConfig;
+use crate::backend::redis::connection::sharding::PROBE_PREFIX;
+use crate::backend::redis::inspect::INSPECT;
+use crate::backend::redis::process::RECORD_PREFIX;
+use crate::backend::redis::slot::clock_key_with;
 use crate::base::kind::ObjectKind;
 use crate::engine::{Target, all_specs};
 
@@ -81,7 +81,7 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
 /// The ACL rules of a user who may use every object under the prefix of these servers. `None` without a prefix.
 ///
 /// `is_sharded` says whether the servers are a cluster with sharded pub/sub.
-pub(super) fn confining_rule(nodes: &[&RedisConfig], is_sharded: bool) -> Option<String> {
+pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<String> {
     let node = nodes.first().filter(|node| !node.prefix.as_str().is_empty())?;
     let (mut keys, mut channels) = (BTreeSet::new(), BTreeSet::new());
     // No prefix has a control character, so this one shows where the name starts. A hash tag changes the helper keys.
@@ -102,24 +102,34 @@ pub(super) fn confining_rule(nodes: &[&RedisConfig], is_sharded: bool) -> Option
     let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
     keys.extend([&any_clock_key, PROBE_PREFIX, RECORD_PREFIX].map(|start| format!("{start}*")));
-
-    let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
-    let mut commands: Vec<_> = of_objects
-        .flat_map(|needs| &needs.commands)
-        .map(String::as_str)
-        .collect();
-    commands.extend(BASE.iter().flat_map(|(_, commands)| *commands));
-    for (applies, more) in BY_DEPLOYMENT {
-        if nodes.iter().any(|node| applies(node)) {
-            commands.extend(more);
-        }
-    }
-    let spelled = |command| match command {
-        _ if is_sharded && UNSHARDED.contains(&command) => format!("s{command}"),
-        _ => command.to_owned(),
-    };
-    let commands = commands.into_iter().map(spelled).collect();
+    let commands = service_commands(nodes, is_sharded);
     let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]
         .map(|(sign, words)| Vec::from_iter(words.iter().map(|word| format!("{sign}{word}"))).join(" "));
     Some(format!("resetkeys {keys} resetchannels {channels} -@all {commands}"))
+}
+
+/// The commands of a service that uses every object on these servers.
+pub(super) fn service_commands(nodes: &[RedisConfig], is_sharded: bool) -> BTreeSet<String> {
+    let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
+    let mut commands = Vec::from_iter(of_objects.flat_map(|needs| &needs.commands).map(String::as_str));
+    commands.extend(BASE.iter().flat_map(|(_, commands)| *commands));
+    for (applies, more) in BY_DEPLOYMENT {
+        if nodes.iter().any(applies) {
+            commands.extend(more);
+        }
+    }
+    commands
+        .into_iter()
+        .map(|command| spelled(command, is_sharded))
+        .collect()
+}
+
+/// The name of a command on a deployment with or without sharded pub/sub.
+pub(super) fn spelled(command: &str, is_sharded: bool) -> String {
+    let start = if is_sharded && UNSHARDED.contains(&command) {
+        "s"
+    } else {
+        ""
+    };
+    [start, command].concat()
 }

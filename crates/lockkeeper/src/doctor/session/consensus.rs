@@ -3,29 +3,30 @@
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
-use super::config::SessionConfig;
-use super::store::{SessionFacts, SessionFuture};
-use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
-use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
+use super::SessionFacts;
+use crate::backend::session::config::SessionConfig;
+use crate::backend::session::store::SessionFuture;
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
 use crate::engine::{Cause, StepError};
 
 /// What a member reports about itself and its ensemble, as far as it lets this user know.
 #[derive(Default)]
-pub(crate) struct MemberFacts {
+pub(super) struct MemberFacts {
     /// The program and its version.
-    pub(crate) version: String,
+    pub(super) version: String,
     /// The store's row in the guide's table of guarantees.
-    pub(crate) guarantee_id: &'static str,
-    pub(crate) role: Option<MemberRole>,
+    pub(super) guarantee_id: &'static str,
+    pub(super) role: Option<MemberRole>,
     /// The number of members that count towards a majority.
-    pub(crate) voters: Option<usize>,
-    pub(crate) cluster_id: Option<u64>,
+    pub(super) voters: Option<usize>,
+    pub(super) cluster_id: Option<u64>,
     /// The findings that are specific to the store.
-    pub(crate) findings: Findings,
+    pub(super) findings: Findings,
 }
 
 impl MemberFacts {
-    pub(crate) fn new(program: &str, guarantee_id: &'static str) -> Self {
+    pub(super) fn new(program: &str, guarantee_id: &'static str) -> Self {
         Self {
             version: program.to_owned(),
             guarantee_id,
@@ -33,14 +34,14 @@ impl MemberFacts {
         }
     }
 
-    pub(crate) const fn without_leader(mut self) -> Self {
+    pub(super) const fn without_leader(mut self) -> Self {
         self.role = Some(MemberRole::Leaderless);
         self
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemberRole {
+pub(super) enum MemberRole {
     Leader,
     Follower,
     /// The member runs, but reaches no majority.
@@ -60,10 +61,7 @@ pub(super) async fn diagnose<'a>(
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
     session: SessionFuture<'a, SessionFacts>,
 ) -> Result<Vec<Diagnosis>, StepError> {
-    let (addresses, limit) = (
-        config.addresses(),
-        config.options.connect_limit + config.options.response_limit,
-    );
+    let (addresses, limit) = (config.addresses(), config.options.round_trip_limit());
     let surveys = Vec::from_iter((0..addresses.len()).map(|member| timeout(limit, survey(member))));
     let (members, session) = join(join_all(surveys), session).await;
     let silence = |address| Err(StepError::none(Cause::no_reply("answer", address, limit)));

@@ -1,8 +1,8 @@
 //! Checks for server versions with known vulnerabilities in the Lua engine.
 
 use super::facts::ServerFacts;
-use crate::engine::diagnosis::Severity::{Serious, Warning};
-use crate::engine::diagnosis::{Findings, parse_version};
+use crate::doctor::report::Severity::{Serious, Warning};
+use crate::doctor::report::{Findings, parse_version};
 
 /// The first release of each series that fixes CVE-2025-49844, -46817, -46818 and -46819 (October 2025).
 const FIXED_REDIS: [(u32, u32, u32); 5] = [(6, 2, 20), (7, 2, 11), (7, 4, 6), (8, 0, 4), (8, 2, 2)];

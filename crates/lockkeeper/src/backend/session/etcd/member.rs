@@ -1,0 +1,83 @@
+//! The two requests in which a member describes itself. Only the doctor sends them.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use prost::Message;
+
+use super::connection::MemberConnection;
+use super::messages::{ResponseHeader, Rpc};
+use super::status::has_no_leader;
+use crate::backend::session::config::SessionConfig;
+use crate::connect::HostSearch;
+use crate::engine::StepError;
+
+/// The replies of one member.
+pub(crate) struct MemberReplies {
+    /// The id of the cluster, and how many of its members vote.
+    pub(crate) cluster: Option<(u64, usize)>,
+    pub(crate) status: Result<StatusResponse, StepError>,
+}
+
+/// Queries the member at an index in the URL. Returns `None` if it has no leader.
+pub(crate) async fn query(config: &SessionConfig, member: usize) -> Result<Option<MemberReplies>, StepError> {
+    let open = |address| MemberConnection::open(Arc::new(config.clone()), address, None).boxed();
+    let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {
+        Err(error) if has_no_leader(&error) => return Ok(None),
+        opened => opened?,
+    };
+    let list = connection.call(&MemberListRequest {}).await.ok();
+    let voters = |list: &MemberListResponse| list.members.iter().filter(|member| !member.is_learner).count();
+    Ok(Some(MemberReplies {
+        cluster: list.map(|list| (list.header.cluster_id, voters(&list))),
+        status: connection.call(&StatusRequest {}).await,
+    }))
+}
+
+impl StatusResponse {
+    pub(crate) const fn is_leader(&self) -> bool {
+        self.leader == self.header.member_id
+    }
+}
+
+impl Rpc for StatusRequest {
+    type Response = StatusResponse;
+    const PATH: &'static str = "/etcdserverpb.Maintenance/Status";
+}
+
+impl Rpc for MemberListRequest {
+    type Response = MemberListResponse;
+    const PATH: &'static str = "/etcdserverpb.Cluster/MemberList";
+}
+
+#[derive(Clone, Message)]
+struct StatusRequest {}
+
+#[derive(Clone, Message)]
+pub(crate) struct StatusResponse {
+    #[prost(message, required, tag = "1")]
+    header: ResponseHeader,
+    #[prost(string, tag = "2")]
+    pub(crate) version: String,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) errors: Vec<String>,
+}
+
+#[derive(Clone, Message)]
+struct MemberListRequest {}
+
+#[derive(Clone, Message)]
+struct MemberListResponse {
+    #[prost(message, required, tag = "1")]
+    header: ResponseHeader,
+    #[prost(message, repeated, tag = "2")]
+    members: Vec<ListedMember>,
+}
+
+#[derive(Clone, Message)]
+struct ListedMember {
+    #[prost(bool, tag = "5")]
+    is_learner: bool,
+}

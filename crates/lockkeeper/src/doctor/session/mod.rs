@@ -1,0 +1,87 @@
+//! Checks the settings of a store with sessions.
+//!
+//! [`consensus`] judges etcd and ZooKeeper by what their members report. [`postgres`] judges a primary and its standbys.
+
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+mod consensus;
+#[cfg(feature = "etcd")]
+mod etcd;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "zookeeper")]
+mod zookeeper;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+
+use super::report::Severity::Note;
+use super::report::{Diagnosis, Findings};
+use crate::backend::session::SessionEngine;
+use crate::backend::session::store::SessionFuture;
+use crate::base::task::run_on;
+use crate::connect::url::{missing_feature, store_of};
+use crate::engine::{Engine, ProcessRequest, StepError};
+use crate::error::Error;
+use crate::keeper::KeeperBuilder;
+
+/// The timeout that a session was granted, and the findings about it.
+type SessionFacts = (Duration, Findings);
+
+/// Returns the diagnosis of the whole deployment, followed by those of its members.
+pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Vec<Diagnosis>, Error> {
+    let (keeper, diagnosing): (_, SessionFuture<'static, _>) = match store_of(url)? {
+        #[cfg(feature = "etcd")]
+        "etcd" => {
+            let (keeper, engine, _) = builder.build_on_etcd(url)?;
+            let diagnosing = async move {
+                let survey = |member| etcd::survey(&engine.config, member).boxed();
+                consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
+            };
+            (keeper, diagnosing.boxed())
+        }
+        #[cfg(feature = "zookeeper")]
+        "zookeeper" => {
+            let (keeper, engine, _) = builder.build_on_zookeeper(url)?;
+            let diagnosing = async move {
+                let survey = |member| zookeeper::survey(&engine.config, member).boxed();
+                consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
+            };
+            (keeper, diagnosing.boxed())
+        }
+        #[cfg(feature = "postgres")]
+        "postgres" => {
+            let (keeper, engine, servers) = builder.build_on_postgres(url)?;
+            let diagnosing = async move { postgres::diagnose(&servers, check_session(&engine).boxed()).await };
+            (keeper, diagnosing.boxed())
+        }
+        store => return Err(missing_feature(store)),
+    };
+    // All requests of a session run on the keeper's thread.
+    let diagnoses = run_on(keeper.core.executor.handle(), diagnosing).await;
+    keeper.close().await;
+    let diagnoses = diagnoses.map_err(|_| Error::Closed)?;
+    diagnoses.map_err(|error| error.into_nameless_error("connecting"))
+}
+
+/// Checks the session's timeout and its process record.
+async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, StepError> {
+    let (granted, mut out) = (engine.session().await?.proof().timeout, Findings::default());
+    let wanted = engine.config.session_timeout;
+    if granted != wanted {
+        let found = format!("the session timeout is {granted:?} instead of {wanted:?}");
+        out.add(Note, "session-timeout", &found)
+            .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
+            .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
+    }
+    let read = |id| engine.processes(ProcessRequest::Read(id), engine.config.options.response_limit);
+    if let Some(id) = engine.recorded_process
+        && read(id).await.unwrap_or_default().records.is_empty()
+    {
+        out.add(Note, "no-process-record", "the record of this process was not stored")
+            .why("Locks work, but their holders are shown without program, host and pid.")
+            .remedy("Let this user read and write everything below the URL's path.");
+    }
+    Ok((granted, out))
+}

@@ -1,0 +1,185 @@
+//! A validated URL that can be shown without its passwords.
+
+use std::fmt;
+use std::time::Duration;
+
+#[cfg(feature = "redis")]
+use crate::backend::redis::Deployment;
+#[cfg(feature = "postgres")]
+use crate::backend::session::postgres::PostgresConfig;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
+use crate::connect::url::{missing_feature, split_off_parameter, store_of, without_passwords};
+use crate::error::Error;
+
+const SESSION_TIMEOUT: &str = "session-timeout";
+
+/// A valid [URL](crate::guide::choosing#connecting) of a deployment. `Display` and `Debug` leave out its passwords.
+///
+/// Use it to check a URL before connecting, and to log where a keeper connects.
+///
+/// ```
+/// let url = lockkeeper::StoreUrl::parse("redis://shop:hunter2@cache/1?prefix=shop:")?;
+/// assert_eq!(url.to_string(), "redis://shop@cache/1?prefix=shop:");
+/// let keeper = lockkeeper::Keeper::connect_lazy(url.reveal())?;
+/// # drop(keeper); Ok::<(), lockkeeper::Error>(())
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct StoreUrl {
+    text: String,
+    store: &'static str,
+    /// How long a keeper waits for a new connection and one reply.
+    pub(crate) round_trip_limit: Duration,
+}
+
+impl StoreUrl {
+    /// Parses a URL as [`Keeper::connect`](crate::Keeper::connect) does, without connecting.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature. The error quotes no password.
+    pub fn parse(url: &str) -> Result<Self, Error> {
+        let store = store_of(url)?;
+        let round_trip_limit = match store {
+            #[cfg(feature = "redis")]
+            "redis" => Ok(Deployment::from_url(url)?.nodes()[0].options.round_trip_limit()),
+            #[cfg(feature = "etcd")]
+            "etcd" => Ok(SessionConfig::from_url(url, &UrlSyntax::ETCD)?
+                .options
+                .round_trip_limit()),
+            #[cfg(feature = "zookeeper")]
+            "zookeeper" => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?
+                .options
+                .round_trip_limit()),
+            #[cfg(feature = "postgres")]
+            "postgres" => Ok(PostgresConfig::from_url(url)?.session.options.round_trip_limit()),
+            store => Err(missing_feature(store)),
+        }?;
+        Ok(Self {
+            text: url.trim().trim_end_matches('#').to_owned(),
+            store,
+            round_trip_limit,
+        })
+    }
+
+    /// Returns the URL with its passwords. Use it only to connect.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns whether the URL contains a password: that of the deployment, of one node, or of the sentinels.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        self.to_string() != self.text
+    }
+
+    /// Sets the [session timeout](crate::guide::consensus#sessions), unless the URL has one or names Redis.
+    ///
+    /// The timeout is rounded down to milliseconds. Connecting fails if it is out of range.
+    #[must_use]
+    pub fn or_session_timeout(&self, timeout: Duration) -> Self {
+        if split_off_parameter(&self.text, SESSION_TIMEOUT).1 {
+            return self.clone();
+        }
+        self.with_session_timeout(timeout)
+    }
+
+    /// Replaces the session timeout, if the store has sessions.
+    pub(crate) fn with_session_timeout(&self, timeout: Duration) -> Self {
+        let (mut text, _) = split_off_parameter(&self.text, SESSION_TIMEOUT);
+        if self.has_sessions() {
+            let separator = if text.contains('?') { '&' } else { '?' };
+            text = format!("{text}{separator}{SESSION_TIMEOUT}={}ms", timeout.as_millis());
+        }
+        Self { text, ..*self }
+    }
+
+    pub(crate) fn has_sessions(&self) -> bool {
+        self.store != "redis"
+    }
+}
+
+impl fmt::Display for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&without_passwords(&self.text))
+    }
+}
+
+impl fmt::Debug for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StoreUrl").field(&self.to_string()).finish()
+    }
+}
+
+#[cfg(all(test, repository))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_shown_without_its_passwords() {
+        for (url, shown) in [
+            ("redis://user@host:6379/3", "redis://user@host:6379/3"),
+            ("unix:///run/r@1.sock", "unix:///run/r@1.sock"),
+            ("redis://:e@host:1/2?prefix=e:", "redis://host:1/2?prefix=e:"),
+            ("redis://user:a:b@c%2F@host", "redis://user@host"),
+            ("unix://:canary@/run/r.sock?db=1", "unix:///run/r.sock?db=1"),
+            ("quorum://user:a,b@one,two,three", "quorum://user@one,two,three"),
+            (
+                "quorum://a:1@one,b:2@two:7,:3@three/2",
+                "quorum://a@one,b@two:7,three/2",
+            ),
+            (
+                "quorum:redis://:1@one redis://b:2@two redis://c",
+                "quorum:redis://one redis://b@two redis://c",
+            ),
+            // Only the nodes of a quorum or cluster have their own logins. Here the password is `1@one,b:2`.
+            ("etcd://a:1@one,b:2@two", "etcd://a@two"),
+            ("redis+sentinel://a:1@one,b:2@two/m", "redis+sentinel://a@two/m"),
+            (
+                "redis+sentinel://one/m?sentinel%2Dlogin=:canary",
+                "redis+sentinel://one/m",
+            ),
+            (
+                "postgres://one/shop?user=app@example&password=can@ry&schema=locks",
+                "postgres://one/shop?user=app@example&schema=locks",
+            ),
+        ] {
+            let parsed = StoreUrl::parse(url).unwrap();
+            assert_eq!((&*parsed.to_string(), parsed.reveal()), (shown, url));
+            assert_eq!(format!("{parsed:?}"), format!("StoreUrl({shown:?})"));
+            assert_eq!(parsed.has_password(), url != shown, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_url_whose_password_could_be_shown_is_refused() {
+        for url in [
+            "canary",
+            "redis://:can/ary@host",
+            "redis://u:1?ary@host",
+            "redis://host?pass=canary",
+        ] {
+            let refusal = StoreUrl::parse(url).unwrap_err().to_string();
+            assert!(!refusal.contains("ary"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_default_session_timeout_yields_to_that_of_the_url() {
+        for (url, completed) in [
+            ("redis://host", "redis://host"),
+            ("etcd://u:p@host", "etcd://u:p@host?session-timeout=2000ms"),
+            (
+                "postgres://host?schema=a",
+                "postgres://host?schema=a&session-timeout=2000ms",
+            ),
+            (
+                "zookeeper://host?session-timeout=9s",
+                "zookeeper://host?session-timeout=9s",
+            ),
+        ] {
+            let url = StoreUrl::parse(url).unwrap();
+            assert_eq!(url.or_session_timeout(Duration::from_secs(2)).reveal(), completed);
+        }
+    }
+}
