@@ -1,6 +1,7 @@
 //! Checks of the servers' clocks. All times are in microseconds.
 
 use super::facts::{ClockSample, ServerFacts};
+use super::tokens::LeadingMark;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Serious, Warning};
 
@@ -35,6 +36,24 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
                 .why("If this replica is promoted, leases expire too early or too late, and tokens may not increase.")
                 .remedy("Synchronize the clocks of all machines.");
         }
+    }
+}
+
+pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
+    if let Some(LeadingMark { key, lead }) = &facts.leading_mark {
+        let found = format!(
+            "the fencing tokens from {key} are {} s ahead of the server's clock",
+            lead.as_secs()
+        );
+        out.add(Warning, "tokens-ahead", &found)
+            .why(
+                "A clock was ahead during a grant. Tokens still rise, but only while this key survives restarts and \
+                 flushes.",
+            )
+            .remedy(
+                "Keep the key until the clock has caught up. If you remove it, tokens fall back to the clock, and \
+                 fences reject new holders but accept old ones. So first stop all holders, and reset your fences.",
+            );
     }
 }
 

@@ -7,6 +7,7 @@ use redis::{Cmd, cmd};
 use tokio::time::{Instant, sleep};
 
 use super::sentinel_views::SentinelSurvey;
+use super::tokens::LeadingMark;
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::connection::sharding::Sharding;
@@ -92,6 +93,7 @@ pub(super) struct ServerFacts {
     pub(super) clock_samples: Vec<ClockSample>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
+    pub(super) leading_mark: Option<LeadingMark>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
 }
@@ -115,6 +117,7 @@ impl ServerFacts {
             sharding,
             clock_samples: sample_clock(connection).await?,
             replica_clocks: replica_clocks(connection).await,
+            leading_mark: LeadingMark::find(connection, sharding).await,
             config: config.clone(),
             cluster_info: cluster_info.unwrap_or_default(),
             hello,

@@ -17,6 +17,7 @@ mod replication;
 mod sentinel_views;
 mod sentinels;
 mod server;
+mod tokens;
 mod versions;
 
 #[cfg(all(test, repository))]
@@ -41,6 +42,7 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     sentinels::check,
     quorum::check_node,
     clocks::check,
+    clocks::check_tokens,
     versions::check,
     server::check_security,
     server::check_visibility,

@@ -17,7 +17,7 @@ use crate::engine::{Acquire, Acquired, Cause, FENCED_MUTEX, StepError, Target};
 use crate::error::Refusal;
 
 /// The member of the clock key whose score is the mark. No name is empty.
-const MARK: &str = "";
+pub(crate) const MARK: &str = "";
 
 /// A block that starts ahead of the mark is cut by as much, but not below this size.
 ///

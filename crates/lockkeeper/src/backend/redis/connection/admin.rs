@@ -35,6 +35,15 @@ impl AdminConnection {
         self.0.request(command, self.until()).await.map_err(connecting_error)
     }
 
+    /// Sends a pipeline. Error replies are returned as values.
+    #[cfg(feature = "doctor")]
+    pub(crate) async fn request_all(&self, commands: &redis::Pipeline) -> Result<Vec<Value>, Error> {
+        self.0
+            .request_all(commands, self.until())
+            .await
+            .map_err(connecting_error)
+    }
+
     /// Returns the replicas that `ROLE` reports. The list is empty if the request fails or the server is not a master.
     pub(crate) async fn replicas(&self) -> Vec<RedisConfig> {
         let role = self.request(&cmd("ROLE")).await.ok().filter(is_master);

@@ -9,6 +9,7 @@ use lockkeeper_testkit::{
 };
 
 use super::cluster::patient_cluster;
+use crate::fixture::bed::CLOCK_KEY;
 
 /// The doctor takes its time limits from this one, and no stall of the machine outlasts it.
 pub(crate) const PATIENT: &str = "connect-limit=20s";
@@ -169,6 +170,72 @@ async fn a_missing_command_is_named_once(lacking: &'static str) {
         assert_eq!(severity(&report, "no-signals"), Some(Warning), "{printed}");
     }
     assert_all_expires([&server]).await;
+}
+
+/// Puts the mark of a clock key a day ahead of the server's clock.
+async fn advance_mark(server: &RedisServer, key: &str) {
+    let (seconds, _): (u64, u64) = server.query(&redis::cmd("TIME")).await;
+    let () = server
+        .query(redis::cmd("ZADD").arg((key, (seconds + 86_430) * 1_000_000, "")))
+        .await;
+}
+
+/// Whether each diagnosis reports a mark that is a day ahead, and says what removing it does.
+async fn leading_marks(url: &str) -> Vec<bool> {
+    let reports = Keeper::builder()
+        .diagnose(&with_parameters(url, PATIENT), None)
+        .await
+        .unwrap();
+    let leads = |report: &Diagnosis| {
+        let finding = report.findings.iter().find(|finding| finding.id == "tokens-ahead");
+        finding.is_some_and(|finding| finding.found.contains(" 86") && finding.remedy.contains("tokens fall"))
+    };
+    reports.iter().map(leads).collect()
+}
+
+#[test(wire)]
+async fn a_mark_that_leads_the_clock_is_found_under_the_prefix() {
+    let server = RedisServer::start();
+    advance_mark(&server, &format!("{CLOCK_KEY}shop:")).await;
+    let (bare, shop) = (server.url(), server.url() + "?prefix=shop:");
+    let keeper = Keeper::connect(&with_parameters(&bare, PATIENT)).await.unwrap();
+    drop(keeper.mutex("a").try_lock().await.unwrap());
+    assert_eq!(
+        tokio::join!(leading_marks(&bare), leading_marks(&shop)),
+        (vec![false], vec![true])
+    );
+}
+
+#[test(stores)]
+async fn a_mark_that_leads_the_clock_is_found_on_its_node_of_a_quorum() {
+    let (servers, url) = independent_masters(3);
+    advance_mark(&servers[1], CLOCK_KEY).await;
+    assert_eq!(leading_marks(&url).await, [false, false, true, false]);
+}
+
+#[test(stores)]
+async fn a_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluster() {
+    let cluster = patient_cluster(2).await;
+    let keeper = Keeper::connect(&with_parameters(&cluster.url(), PATIENT))
+        .await
+        .unwrap();
+    drop(keeper.mutex("a").try_lock().await.unwrap());
+    for node in cluster.nodes() {
+        for key in node
+            .query::<Vec<String>>(redis::cmd("KEYS").arg("lockkeeper_clock:*"))
+            .await
+        {
+            advance_mark(node, &key).await;
+        }
+    }
+    assert_eq!(
+        leading_marks(&cluster.url())
+            .await
+            .iter()
+            .filter(|leads| **leads)
+            .count(),
+        1
+    );
 }
 
 #[test(stores)]

@@ -1,0 +1,75 @@
+//! Finds out whether the fencing tokens of all names lead the server's clock.
+
+use std::time::Duration;
+
+use redis::{Value, cmd};
+
+use crate::backend::recipes::keys::CLOCK_KEY;
+use crate::backend::recipes::store::token::{MARK, MAX_MARK_STEP};
+use crate::backend::redis::cluster::map::SlotMap;
+use crate::backend::redis::connection::admin::AdminConnection;
+use crate::backend::redis::connection::sharding::Sharding;
+use crate::backend::redis::reply::time_reply;
+use crate::backend::redis::slot::{SLOTS, clock_key_in};
+
+/// How many clock keys one round trip reads.
+const BATCH: usize = 512;
+
+/// The clock key whose mark is furthest ahead of the server's clock.
+pub(super) struct LeadingMark {
+    pub(super) key: String,
+    pub(super) lead: Duration,
+}
+
+impl LeadingMark {
+    /// Reads the marks of the URL's prefix. `None` if none leads, or if they cannot be read.
+    pub(super) async fn find(connection: &AdminConnection, sharding: Sharding) -> Option<Self> {
+        let keys = clock_keys(connection, sharding).await;
+        let mut marks = Vec::new();
+        for batch in keys.chunks(BATCH) {
+            let mut commands = redis::pipe();
+            for key in batch {
+                commands.cmd("ZMSCORE").arg(key).arg(MARK);
+            }
+            let replies = connection.request_all(&commands).await.ok()?;
+            marks.extend(
+                replies
+                    .iter()
+                    .zip(batch)
+                    .filter_map(|(reply, key)| Some((score(reply)?, key))),
+            );
+        }
+        let (mark, key) = marks.into_iter().max()?;
+        // The clock is read last, so a grant in the meantime cannot look like a lead.
+        let now = time_reply(&connection.request(&cmd("TIME")).await.ok()?)?;
+        // The clocks of a quorum's nodes move each other's marks a little.
+        (mark > now + MAX_MARK_STEP).then(|| Self {
+            key: key.clone(),
+            lead: Duration::from_micros(mark - now),
+        })
+    }
+}
+
+/// The clock keys that this server may have: one, or one for each of its slots.
+async fn clock_keys(connection: &AdminConnection, sharding: Sharding) -> Vec<String> {
+    let node = connection.peer();
+    let prefix = node.prefix.as_str();
+    if sharding != Sharding::BySlot {
+        return vec![[CLOCK_KEY, prefix].concat()];
+    }
+    // The map only saves requests. A proxy has none, and a node may have several addresses.
+    let is_own = |(host, port): &(String, u16)| node.at(host, *port).server() == node.server();
+    let map = SlotMap::read(node)
+        .await
+        .ok()
+        .filter(|map| map.masters().iter().any(is_own));
+    let others = Vec::from_iter(map.iter().flat_map(SlotMap::masters).filter(|master| !is_own(master)));
+    let master_of = |slot| map.as_ref()?.master_of(slot);
+    let slots = (0..SLOTS).filter(|slot| master_of(*slot).is_none_or(|master| !others.contains(master)));
+    slots.map(|slot| clock_key_in(slot, prefix)).collect()
+}
+
+fn score(reply: &Value) -> Option<u64> {
+    let score: f64 = redis::from_redis_value_ref(reply.as_sequence()?.first()?).ok()?;
+    Some(score as u64)
+}
