@@ -23,14 +23,20 @@ const REDISSON_HELPERS: [&str; 4] = [
 pub(crate) struct Prefix(String);
 
 impl Prefix {
-    /// Accepts only text that matches itself in the patterns of `SCAN` and of an ACL rule.
+    /// Accepts `word:` and `{word}:`.
+    ///
+    /// So no prefix is the start of another, and each matches only itself in a pattern. An ACL rule or a listing for
+    /// one prefix therefore reaches no key of another.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         Error::check_length("prefix", text, MAX_PREFIX_BYTES)?;
-        if text.contains(|letter: char| letter.is_control() || letter.is_whitespace() || "*?[]\\".contains(letter)) {
-            let why = "it must not contain spaces, control characters or any of *?[]\\";
+        let tag = text.strip_prefix('{').and_then(|rest| rest.strip_suffix("}:"));
+        let word = tag.or_else(|| text.strip_suffix(':')).unwrap_or_default();
+        let is_allowed = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
+        if !text.is_empty() && (word.is_empty() || !word.chars().all(is_allowed)) {
+            let why = "it must be one word of letters, digits and -_./ with a colon at its end, so that it covers no \
+                       other prefix; write it like shop:, prod.shop: or {shop}:";
             return Err(Error::invalid("prefix", why));
         }
-        check_braces("prefix", text)?;
         check_start("prefix", text)?;
         Ok(Self(text.to_owned()))
     }
@@ -131,7 +137,7 @@ fn check_name(text: &str) -> Result<(), Error> {
         return Err(Error::invalid("name", "it is empty"));
     }
     Error::check_length("name", text, MAX_NAME_BYTES)?;
-    check_braces("name", text)
+    check_braces(text)
 }
 
 /// Checks that an object under this key cannot touch the helper keys of another name.
@@ -166,10 +172,10 @@ fn check_start(what: &'static str, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn check_braces(what: &'static str, text: &str) -> Result<(), Error> {
+fn check_braces(text: &str) -> Result<(), Error> {
     if !braces_keep_one_slot(text) {
         return Err(Error::invalid(
-            what,
+            "name",
             "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; omit them, \
              or write one non-empty pair as in {orders}:42",
         ));
@@ -259,14 +265,17 @@ mod tests {
 
     #[test]
     fn invalid_prefixes_are_refused() {
-        for bad in ["{shop", "shop}", "{}", "}{a}"] {
-            assert_invalid(Prefix::new(bad), "prefix: its braces");
+        let covering = ["shop", "shop-", "a:b:", "{a:b}:", "{a}:b:", "a{b}:", "{shop}", ":"];
+        let patterns = ["a*:", "a?:", "[ab]:", "a\\:"];
+        let malformed = ["{shop:", "shop}:", "{}:", "a b:", "a\n:", "a\0:", "a\":"];
+        for bad in [&covering[..], &patterns, &malformed].concat() {
+            assert_invalid(Prefix::new(bad), "prefix: it must be one word");
         }
-        for bad in ["a*", "a?", "[a", "a]", "a\\", "a b", "a\n", "a\0"] {
-            assert_invalid(Prefix::new(bad), "prefix: it must not contain");
+        for good in ["", "shop:", "{shop}:", "eu-1/prod.shop_2:", "café:"] {
+            assert!(Prefix::new(good).is_ok(), "{good}");
         }
         assert_invalid(Prefix::new(&"x".repeat(129)), "prefix: it has 129 bytes");
-        assert!(Prefix::new(&"x".repeat(128)).is_ok());
+        assert!(Prefix::new(&("x".repeat(127) + ":")).is_ok());
     }
 
     #[test]
@@ -303,7 +312,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_accepted_name_keeps_its_keys_in_one_slot(prefix in "[a{}é]{0,4}", text in "[a-c{}:é\\r ]{1,12}") {
+        fn every_accepted_name_keeps_its_keys_in_one_slot(prefix in "[a{}é]{0,4}:", text in "[a-c{}:é\\r ]{1,12}") {
             if let Ok(name) = Prefix::new(&prefix).unwrap_or_default().name(&text) {
                 let key = name.prefixed("lockkeeper_token");
                 prop_assert_eq!(slot_text(name.stored()), slot_text(&key));

@@ -137,7 +137,10 @@ fn invalid_urls_are_rejected_without_being_quoted() {
         ("quorum://one,two,one", "twice"),
         ("quorum://one,,two", "server address"),
         ("quorum:", "odd number"),
-        ("quorum:redis://a?prefix=x redis://b?prefix=x redis://c", "same prefix"),
+        (
+            "quorum:redis://a?prefix=x: redis://b?prefix=x: redis://c",
+            "same prefix",
+        ),
         ("etcd://one?prefix=hunter2", "the URL's path"),
         ("zookeeper://one?prefix=hunter2", "the URL's path"),
         ("quorum:user7:hunter2@a b c", "not a URL"),
@@ -210,7 +213,7 @@ fn a_prefix_is_read_and_checked_in_every_form_of_url() {
             let mut deployment = Deployment::from_url(&format!("{url}{query}")).unwrap();
             assert_eq!(deployment.prefix().as_str(), prefix, "{url}");
         }
-        lockkeeper_testkit::assert_invalid(Keeper::connect_lazy(&format!("{url}?prefix={{shop:")), "prefix: its");
+        lockkeeper_testkit::assert_invalid(Keeper::connect_lazy(&format!("{url}?prefix=shop")), "prefix: it must");
     }
 }
 

@@ -1,4 +1,4 @@
-//! TLS, and servers without credentials.
+//! TLS, passwords, tenants, and servers without credentials.
 //!
 //! The ACL permissions of each object are tested in `src/backend/redis/tests/permissions/`.
 
@@ -6,6 +6,7 @@ mod anonymous;
 mod cluster_user;
 mod preloaded;
 mod provider;
+mod tenants;
 mod tls;
 mod tls_cluster;
 mod tls_quorum;

@@ -1,0 +1,82 @@
+//! Two users, each with the ACL rule that the doctor prints for its prefix.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper};
+use lockkeeper_testkit::{RedisServer, wait_until};
+use redis::{Value, cmd};
+
+use crate::faults::redis::doctor::PATIENT;
+
+/// These keys have random names, and belong to no lock.
+const SHARED: [&str; 2] = ["lockkeeper_probe:", "lockkeeper_process:"];
+
+/// Creates a user for a prefix, and returns its rule.
+async fn confine(server: &RedisServer, user: &str, prefix: &str) -> Result<String, Error> {
+    let url = format!("{}?prefix={prefix}&{PATIENT}", server.url());
+    let rule = Keeper::builder()
+        .diagnose(&url, None)
+        .await?
+        .remove(0)
+        .acl_rule
+        .unwrap();
+    let words = Vec::from_iter(rule.split(' '));
+    let () = server
+        .query(cmd("ACL").arg(("SETUSER", user, "on", ">secret", words)))
+        .await;
+    Ok(rule)
+}
+
+/// Either a prefix is refused, or its user reaches nothing of the other tenant.
+#[test(wire = ["tenant1: tenant12:", "tenant2 tenant23:"], stores = ["a: a:b:", "c: {c:d}:", "e: {e}:", "{f}: f:", "lockkeeper_queue: a:", "redisson_sc: a:", "t?: t1:"])]
+async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
+    let (own, other) = prefixes.split_once(' ').unwrap();
+    let server = RedisServer::start();
+    let (own_rule, other_rule) = match tokio::try_join!(confine(&server, "own", own), confine(&server, "other", other))
+    {
+        Err(Error::Invalid { .. }) if !["tenant1: tenant12:", "e: {e}:", "{f}: f:"].contains(&prefixes) => return,
+        rules => rules.unwrap(),
+    };
+    let url = format!("redis://other:secret@{}?prefix={other}&{PATIENT}", server.address());
+    let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
+    let mut guards = Vec::new();
+    for name in ["job", "{job}:1"] {
+        guards.push(holder.fenced_mutex(name).try_lock().await.unwrap());
+        let waiter = waiter.mutex(name);
+        tokio::spawn(async move { drop(waiter.lock().await) });
+    }
+    let permits = holder.semaphore("permits");
+    permits.try_set_permits(1).await.unwrap();
+    let _permit = permits.acquire().await.unwrap();
+    let channels = wait_until("both waiters listen", Duration::from_secs(60), async || {
+        let channels = server.pubsub_channels().await;
+        if channels.len() >= 2 {
+            Ok(channels)
+        } else {
+            Err(channels)
+        }
+    })
+    .await;
+    let mut keys: Vec<String> = server.query(cmd("KEYS").arg("*")).await;
+    keys.retain(|key| !SHARED.iter().any(|start| key.starts_with(start)));
+    assert!(keys.len() >= 8, "{keys:?}");
+
+    let intruder = redis::Client::open(format!("redis://own:secret@{}", server.address())).unwrap();
+    let patient = redis::AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None);
+    let mut intruder = intruder
+        .get_multiplexed_async_connection_with_config(&patient)
+        .await
+        .unwrap();
+    let deletions = keys.iter().map(|key| cmd("DEL").arg(key).take());
+    for command in deletions.chain(channels.iter().map(|channel| cmd("PUBLISH").arg(channel).arg(0).take())) {
+        let reply = command.query_async::<Value>(&mut intruder).await;
+        assert!(reply.is_err_and(|error| error.code() == Some("NOPERM")), "{command:?}");
+    }
+    // That includes the keys that exist only for a moment.
+    let shared = own_rule
+        .split(' ')
+        .filter(|word| word.starts_with(['~', '&']) && other_rule.contains(word));
+    assert_eq!(Vec::from_iter(shared), SHARED.map(|start| format!("~{start}*")));
+}
