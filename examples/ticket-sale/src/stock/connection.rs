@@ -44,7 +44,6 @@ pub(super) enum StockRequest<'a> {
 #[derive(Debug)]
 pub(super) struct ReconnectingConnection {
     client: Client,
-    password: Option<String>,
     current: Mutex<Option<(u64, MultiplexedConnection)>>,
     trips: AtomicU64,
 }
@@ -56,17 +55,19 @@ impl ReconnectingConnection {
         drop(rustls::crypto::ring::default_provider().install_default());
         let misread = |_| SaleError::Refused("invalid server URL".to_owned());
         let info = server.url.as_str().into_connection_info().map_err(misread)?;
-        let mut settings = info.redis_settings().clone();
+        // With RESP2, the driver does not show the reply to a login, which may quote the password.
+        let mut settings = info
+            .redis_settings()
+            .clone()
+            .set_protocol(redis::ProtocolVersion::RESP2);
         if let Some(password) = &server.password {
             settings = settings.set_password(password);
         }
-        let password = settings.password().map(str::to_owned);
         let info = info
             .set_redis_settings(settings)
             .set_tcp_settings(TcpSettings::default().set_nodelay(true));
         Ok(Self {
             client: Client::open(info).map_err(misread)?,
-            password,
             current: Mutex::new(None),
             trips: AtomicU64::new(0),
         })
@@ -87,7 +88,7 @@ impl ReconnectingConnection {
             // The driver has no timeout for the handshake that follows the TCP connect.
             let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
             match tokio::time::timeout(REPLY_TIMEOUT, connecting).await {
-                Ok(result) => result.map_err(|error| self.error(&error)),
+                Ok(result) => result.map_err(|error| sale_error(&error)),
                 Err(_) => Err(SaleError::Unreachable("timed out connecting".to_owned())),
             }
         })
@@ -138,7 +139,7 @@ impl ReconnectingConnection {
                 }
             }
         };
-        answer.map_err(|error| self.error(&error))
+        answer.map_err(|error| sale_error(&error))
     }
 
     async fn connection(&self) -> Result<(u64, MultiplexedConnection), SaleError> {
@@ -157,29 +158,27 @@ impl ReconnectingConnection {
     async fn forget(&self, number: u64) {
         self.current.lock().await.take_if(|(current, _)| *current == number);
     }
+}
 
-    fn error(&self, error: &RedisError) -> SaleError {
-        let mut text = error.to_string();
-        if let Some(password) = self.password.as_deref().filter(|password| !password.is_empty()) {
-            text = text.replace(password, "...");
-        }
-        let is_transient = error.is_io_error()
-            || error.is_connection_dropped()
-            || error.is_timeout()
-            || matches!(
-                error.kind(),
-                ErrorKind::Server(
-                    ServerErrorKind::BusyLoading
-                        | ServerErrorKind::MasterDown
-                        | ServerErrorKind::TryAgain
-                        | ServerErrorKind::ClusterDown
-                )
-            );
-        if is_transient {
-            SaleError::Unreachable(text)
-        } else {
-            SaleError::Refused(text)
-        }
+/// Classifies an error of the driver.
+fn sale_error(error: &RedisError) -> SaleError {
+    let text = error.to_string();
+    let is_transient = error.is_io_error()
+        || error.is_connection_dropped()
+        || error.is_timeout()
+        || matches!(
+            error.kind(),
+            ErrorKind::Server(
+                ServerErrorKind::BusyLoading
+                    | ServerErrorKind::MasterDown
+                    | ServerErrorKind::TryAgain
+                    | ServerErrorKind::ClusterDown
+            )
+        );
+    if is_transient {
+        SaleError::Unreachable(text)
+    } else {
+        SaleError::Refused(text)
     }
 }
 

@@ -60,13 +60,21 @@ const PHRASES: [(&str, Refusal); 12] = [
     ("same hash slot", Refusal::CrossSlot),
 ];
 
-/// Returns the class of an error, and whether the server may have written something before it.
-fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
+/// How the driver starts its error if the login has succeeded and `SELECT` fails.
+const SELECT_FAILED: &str = "Redis server refused to switch database";
+
+/// Finds the code or phrase that identifies an error.
+fn recognise(code: &str, detail: &str) -> Option<&'static (&'static str, Refusal)> {
     let by_code = |code: &str| CODES.iter().find(|(known, _)| *known == code);
     // "ERR Error running script (call to f_..): @user_script:12: -READONLY You can't write .."
     let inner_codes = detail.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
     let found = std::iter::once(code).chain(inner_codes).find_map(by_code);
-    let Some(&(_, refusal)) = found.or_else(|| PHRASES.iter().find(|(phrase, _)| detail.contains(phrase))) else {
+    found.or_else(|| PHRASES.iter().find(|(phrase, _)| detail.contains(phrase)))
+}
+
+/// Returns the class of an error, and whether the server may have written something before it.
+fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
+    let Some(&(_, refusal)) = recognise(code, detail) else {
         return (Refusal::Other, Effect::Possible);
     };
     // The server quotes the command first, and may then quote its arguments.
@@ -118,8 +126,10 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         ErrorKind::Server(_) | ErrorKind::Extension => {
             let code = error.code().unwrap_or_default();
             match classify(code, detail).0 {
-                // The server's message may quote the handshake with the password, so it is not shown.
                 Refusal::Unsupported => without_resp3(config),
+                refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
+                    Cause::Refused(refusal, login_refused(code, detail))
+                }
                 refusal => Cause::Refused(refusal, config.scrub(&format!("{code} {detail}"))),
             }
         }
@@ -136,6 +146,16 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         }
     };
     StepError::none(cause)
+}
+
+/// Describes the reply to a login in the client's own words, because the reply may quote the password.
+fn login_refused(code: &str, detail: &str) -> String {
+    let reason = match recognise(code, detail) {
+        Some((known, Refusal::Permission)) => &format!("{known}; check the user and the password"),
+        Some((known, _)) => *known,
+        None => "its reply may quote the password and is not shown; log in with redis-cli to see it",
+    };
+    format!("the server refused the login: {reason}")
 }
 
 /// Whether the server accepted the connection and then closed it.

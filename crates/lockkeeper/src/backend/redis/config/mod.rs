@@ -1,6 +1,6 @@
 //! The configuration of the Redis engine.
 //!
-//! [`url`] reads it from a URL, and [`scrub`] removes its credentials from error messages.
+//! [`url`] reads it from a URL, and [`scrub`] removes its users from error messages.
 
 mod scrub;
 #[cfg(all(test, repository))]

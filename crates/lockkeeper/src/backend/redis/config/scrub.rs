@@ -1,20 +1,27 @@
-//! Keeps credentials out of error messages.
+//! Keeps users out of error messages.
+//!
+//! Passwords are not removed like this, because the gaps would reveal a short one. Only the reply to a login can quote
+//! a password, and the client does not show that reply.
 
 use super::RedisConfig;
+use crate::connect::url::Login;
 
 impl RedisConfig {
-    /// Removes users and passwords from a message of the server or the driver.
+    fn logins(&self) -> impl Iterator<Item = &Login> {
+        std::iter::once(&self.options.login).chain(self.sentinels().map(|sentinels| &sentinels.login))
+    }
+
+    /// Whether the client sends a password to the server or to its sentinels.
+    pub(crate) fn sends_password(&self) -> bool {
+        self.logins().any(|login| login.password.is_some())
+    }
+
+    /// Removes users from a message of the server or the driver.
     pub(crate) fn scrub(&self, message: &str) -> String {
         let mut clean = message.to_owned();
         let source = self.options.credentials.as_ref();
         let mut users = source.map(|source| source.users()).unwrap_or_default();
-        let of_sentinels = self.sentinels().map(|sentinels| &sentinels.login);
-        for login in std::iter::once(&self.options.login).chain(of_sentinels) {
-            if let Some(password) = login.password.as_ref().filter(|password| !password.is_empty()) {
-                clean = clean.replace(password, "<password>");
-            }
-            users.extend(login.user.clone());
-        }
+        users.extend(self.logins().filter_map(|login| login.user.clone()));
         for user in users.iter().filter(|user| !matches!(user.as_str(), "" | "default")) {
             clean = replace_word(&clean, user, "<user>");
         }

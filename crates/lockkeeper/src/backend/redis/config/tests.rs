@@ -297,15 +297,14 @@ fn hosts_may_have_credentials_of_their_own() {
 }
 
 #[test]
-fn credentials_are_removed_from_messages() {
+fn users_are_removed_from_messages() {
     assert_eq!(
-        config("redis://bob:hunter2@host")
-            .scrub("unknown command 'AUTH' 'bob' 'hunter2xhunter2', not bobby or abob: User bob"),
-        "unknown command 'AUTH' '<user>' '<password>x<password>', not bobby or abob: User <user>"
+        config("redis://bob:e@host").scrub("'bob', not bobby or abob: User bob"),
+        "'<user>', not bobby or abob: User <user>"
     );
     assert_eq!(
-        config("redis+sentinel://bob:hunter2@one/m?sentinel-login=eve:canary").scrub("hunter2 of bob, canary of eve"),
-        "<password> of <user>, <password> of <user>"
+        config("redis+sentinel://bob:a@one/m?sentinel-login=eve:n").scrub("bob and eve"),
+        "<user> and <user>"
     );
 }
 

@@ -130,7 +130,10 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
     quiet(&with_login("app:p%40ss+1")).await;
     assert_refused(try_connect(&with_login("app")).await, Refusal::Permission, "PGPASSWORD");
     let wrong = try_connect(&with_login("app:hunter2")).await;
-    assert!(!format!("{wrong:?}").contains("hunter2"));
+    assert_eq!(
+        format!("{wrong:?}"),
+        format!("{:?}", try_connect(&with_login("app:e")).await)
+    );
     assert_refused(wrong, Refusal::Permission, "check the user and the password");
 
     let current = Arc::new(Mutex::new("p@ss+1"));

@@ -1,0 +1,49 @@
+//! No message depends on the password. Even a gap where it stood would reveal a short one.
+
+use lockkeeper::Keeper;
+use lockkeeper_testkit::RedisServer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
+use tokio::net::TcpListener;
+
+use crate::faults::redis::doctor::PATIENT;
+
+#[test(wire)]
+async fn a_short_password_leaves_no_trace_in_a_refusal() {
+    let server = RedisServer::builder()
+        .user("app", "on >s >long-and-random +@all")
+        .start();
+    let refusal = async |password: &str| {
+        let url = format!("redis://app:{password}@{}?{PATIENT}", server.address());
+        let result = async { Keeper::connect(&url).await?.mutex("a").try_lock().await }.await;
+        result.unwrap_err().to_string()
+    };
+    assert_eq!(refusal("s").await, refusal("long-and-random").await);
+    let wrong = refusal("long-and-wrong").await;
+    assert!(wrong.contains("WRONGPASS"), "{wrong}");
+    assert_eq!(refusal("e").await, wrong);
+}
+
+#[test(wire)]
+async fn a_refused_database_is_explained_despite_a_password() {
+    let server = RedisServer::builder().password("e").start();
+    let url = format!("redis://:e@{}/99?{PATIENT}", server.address());
+    let error = Keeper::connect(&url).await.unwrap_err();
+    assert!(error.to_string().contains("DB index is out of range"), "{error}");
+}
+
+#[test(wire)]
+async fn a_reply_that_quotes_the_login_is_not_shown() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("redis://app:can%27ary@{}?{PATIENT}", listener.local_addr().unwrap());
+    let quote = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_u8().await.unwrap();
+        // The driver sends further commands with the login. A quotation may be escaped or cut short.
+        let reply = "-ERR cannot parse 'HELLO' '3' 'AUTH' 'app' 'can\\'ary'\r\n".repeat(3);
+        stream.write_all(reply.as_bytes()).await.unwrap();
+        drop(copy(&mut stream, &mut sink()).await);
+    };
+    let (result, ()) = tokio::join!(Keeper::connect(&url), quote);
+    let error = result.unwrap_err();
+    assert!(!format!("{error} {error:?}").contains("ary"), "{error}");
+}
