@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
+use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, Unlocked};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Site, commits};
-use crate::fixture::{secs, timed};
+use crate::fixture::{ms, secs, timed};
 
 /// Locks a mutex whose requests are held back for 40 s. The keeper uses another lock at each of the seconds `progress`.
 ///
@@ -62,4 +63,17 @@ async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
         assert!(matches!(ended, Err(Error::TimedOut { .. })), "{progress:?}: {ended:?}");
         assert_eq!(took, wait);
     }
+}
+
+/// The try adds an entry and removes it again, which together takes longer than one request may.
+#[test(paused)]
+async fn a_refusal_that_outlasts_a_response_limit_is_reported_as_busy() {
+    let site = Site::on(ZooKeeper);
+    let (holder, process) = (site.process_for(secs(600)).await, site.process_for(secs(600)).await);
+    let _held = holder.mutex("a").lock().await.unwrap();
+    process.mutex("first").lock().await.unwrap().unlock().await.unwrap();
+    process.link.on(Matcher::requests()).delay_replies(ms(1_500));
+    let (ended, took) = timed(process.mutex("a").try_lock()).await;
+    assert!(matches!(ended, Err(Error::Busy { .. })), "{ended:?}");
+    assert_eq!(took.as_secs(), 3);
 }

@@ -68,6 +68,10 @@ pub(super) struct Contender {
     confirmed: Moment,
     /// Whether a failed write may have left, or may still leave, other entries than `entries`.
     is_unresolved: bool,
+    /// Whether a try was refused after its request had timed out. A repeat that is already queued gets that refusal.
+    ///
+    /// A refusal can need several round trips. If each repeat started anew, none might end within its time limit.
+    has_unread_refusal: bool,
     /// When the entries are removed.
     expires: Moment,
     /// When a holder without a watch reads its entries, and watches them.
@@ -107,6 +111,7 @@ impl Contender {
             standing: Standing::Idle,
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,
+            has_unread_refusal: false,
             expires: Moment::MAX,
             next_check: Moment::MAX,
             removal: Arc::default(),
@@ -142,7 +147,8 @@ impl Contender {
                     self.next_check = self.engine.now().plus(WATCH_DELAY);
                 }
             }
-            if self.entries.is_empty() && !self.is_unresolved {
+            self.has_unread_refusal &= !steps.is_empty();
+            if self.entries.is_empty() && !self.is_unresolved && !self.has_unread_refusal {
                 return;
             }
             if !self.engine.is_alive(&*self.session) {
@@ -162,7 +168,10 @@ impl Contender {
     async fn perform(&mut self, step: ContenderStep) {
         match step {
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
-            ContenderStep::Acquire(reply) => drop(reply.send(self.acquire().await)),
+            ContenderStep::Acquire(reply) => {
+                let unread = reply.send(self.acquire().await);
+                self.has_unread_refusal = self.step.waiting.is_none() && matches!(unread, Err(Ok(Acquired::Busy(_))));
+            }
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
             ContenderStep::Renew(lease, lane, reply) => drop(reply.send(self.renew(lease, lane).await)),
             ContenderStep::Release(reply) => drop(reply.send(self.release().await)),
@@ -172,6 +181,7 @@ impl Contender {
     async fn acquire(&mut self) -> Result<Acquired, StepError> {
         let is_fresh = self.engine.now().since(self.confirmed) < RESULT_TTL;
         let is_known = match self.standing {
+            Standing::Idle | Standing::Waiting { .. } if self.has_unread_refusal => true,
             Standing::Idle => false,
             Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
