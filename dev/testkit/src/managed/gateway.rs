@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use redis::Script;
@@ -28,9 +29,13 @@ const DECLARED_ONLY: &str = "function(call) return function(command, key, ...)
     return call(command, is_declared and key or error('undeclared key ' .. key), ...)
 end end";
 
+/// The slots of the second server under [`Quirk::SmallShard`], out of 16,384.
+const SMALL_SHARD: Range<u64> = 14_000..14_160;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quirk {
     IgnoresHashTags,
+    SmallShard,
     Dragonfly,
 }
 
@@ -112,6 +117,9 @@ impl Router {
         let tag = tag.filter(|_| self.quirk != Some(Quirk::IgnoresHashTags));
         let mut hasher = DefaultHasher::new();
         tag.map_or(key, |(tag, _)| tag).hash(&mut hasher);
+        if self.quirk == Some(Quirk::SmallShard) {
+            return usize::from(SMALL_SHARD.contains(&(hasher.finish() % 16_384)));
+        }
         usize::from(hasher.finish().to_le_bytes()[0]) % self.servers.len()
     }
 

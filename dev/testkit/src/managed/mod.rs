@@ -23,6 +23,8 @@ pub enum Restriction {
     RoutesByFirstKey,
     /// The same, but the proxy hashes the whole key. Most signals then miss their subscribers.
     IgnoresHashTags,
+    /// Like `RoutesByFirstKey`, but the second server has only 160 of 16,384 slots.
+    SmallShard,
     /// These commands do not exist.
     Renamed(&'static [&'static str]),
     /// The user may not run these commands.
@@ -54,6 +56,7 @@ impl ManagedRedis {
             Restriction::ChecksSlots => cluster.insert(RedisCluster::start(1, false).await).master(0).url(),
             Restriction::RoutesByFirstKey => behind_gateway(2, None),
             Restriction::IgnoresHashTags => behind_gateway(2, Some(Quirk::IgnoresHashTags)),
+            Restriction::SmallShard => behind_gateway(2, Some(Quirk::SmallShard)),
             Restriction::Dragonfly => behind_gateway(1, Some(Quirk::Dragonfly)),
             Restriction::Renamed(commands) => {
                 let builder = commands.iter().fold(RedisServer::builder(), |builder, command| {

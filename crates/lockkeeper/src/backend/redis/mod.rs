@@ -72,6 +72,9 @@ use crate::engine::{
 };
 use crate::error::{Error, Refusal};
 
+/// The routes of the probe for `replicas=`. Each process waits for it once, so it is much shorter than a whole probe.
+const ROUTES_FOR_REPLICAS: usize = 128;
+
 /// Keeps the state on one Redis or Valkey server.
 ///
 /// A connection is driven by the runtime that opened it, and stalls or closes with that runtime. So each runtime that
@@ -96,7 +99,9 @@ impl RedisEngine {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
             confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
-            needs_sharding_check: AtomicBool::new(server.config.replicas > 0 && !server.config.of_cluster),
+            needs_sharding_check: AtomicBool::new(
+                server.config.replicas > 0 && !server.config.of_cluster && !server.config.is_one_server(),
+            ),
             signals: signals::start(&server, &keeper),
             updates: optimistic::Updates::new(&server, &keeper),
             server,
@@ -167,21 +172,23 @@ impl RedisEngine {
         self.server.uptime.run().transpose()
     }
 
-    /// Refuses settings that ask one server for a promise about all keys, if the address stands for several.
+    /// Refuses `replicas=` if the address stands for several servers, because `WAIT` would ask only one of them.
+    ///
+    /// A probe that fails proves nothing, so the next acquire repeats it.
     async fn check_not_sharded(&self, limit: Duration) -> Result<(), StepError> {
-        let config = &self.server.config;
-        if config.has_sentinels() || config.replicas == 0 {
+        if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let background = Arc::clone(&self.background);
+        let (config, background) = (&self.server.config, Arc::clone(&self.background));
         let sharding = self.on_keeper(async move {
             let until = Instant::now() + limit;
-            Ok(timeout_at(until, background.connection(until).await?.sharding()).await)
+            let connection = background.connection(until).await?;
+            Ok(timeout_at(until, connection.probe(ROUTES_FOR_REPLICAS)).await)
         });
-        match sharding.await? {
-            Ok(Sharding::ByProxy) => {}
-            Ok(_) => return Ok(()),
-            Err(_) => return Err(StepError::none(Cause::no_reply("answer", config.server(), limit))),
+        let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), limit));
+        if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {
+            self.needs_sharding_check.store(false, Ordering::Relaxed);
+            return Ok(());
         }
         let detail = format!(
             "confirmation by replicas needs a single server, but {} spreads its keys over several; connect without it",
@@ -249,8 +256,12 @@ impl Engine for RedisEngine {
         Box::pin(async move {
             self.reach().await.map_err(connecting_error)?;
             let limit = self.server.config.options.response_limit;
-            self.check_not_sharded(limit).await.map_err(connecting_error)?;
-            self.needs_sharding_check.store(false, Ordering::Relaxed);
+            // A server that refuses writes may still be inspected, so only a proxy or a silence fails the connecting.
+            if let Err(error) = self.check_not_sharded(limit).await
+                && (self.server.sharding.is_spread() || !matches!(error.cause, Cause::Refused(..)))
+            {
+                return Err(connecting_error(error));
+            }
             if self.confirming.is_none() && self.server.config.has_sentinels() {
                 self.warn_of_split_brain();
             }
@@ -264,7 +275,6 @@ impl Engine for RedisEngine {
             if matches!(step, Step::Acquire(_)) && self.needs_sharding_check.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 Box::pin(self.check_not_sharded(limit)).await?;
-                self.needs_sharding_check.store(false, Ordering::Relaxed);
                 limit = limit.saturating_sub(began.elapsed());
             }
             let mut answer = if let Some(connection) = self.choose(lane) {

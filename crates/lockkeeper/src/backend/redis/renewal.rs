@@ -1,11 +1,14 @@
 //! Renews holds in batches: one script for up to a hundred of them.
+//!
+//! A proxy may send a script to a server that has only some of its keys. A hold that the script finds is renewed
+//! anyway. Any other is asked for once more, alone, before it counts as lost.
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::connection::Connection;
-use super::connection::sharding::Sharding;
 use super::reply::{ScriptReply, Status, place};
+use super::slot::slot_of;
 use super::steps::{check_confirmed, run_with, wait_command};
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
@@ -14,25 +17,37 @@ use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 /// Limits how long one script blocks the server.
 const MAX_BATCH_LEN: usize = 100;
 
-/// Fewer holds cost less alone than the probe that would let them share a script.
-const MIN_HOLDS_FOR_PROBE: usize = 16;
-
 /// One result per entry of a step, or of a batch.
 type RenewalResults = Vec<Result<Renewed, StepError>>;
 
 /// Renews all entries. The batches are sent concurrently and fail independently.
 pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
-    let sharding = if entries.len() < MIN_HOLDS_FOR_PROBE {
-        connection.known_sharding().unwrap_or(Sharding::Unknown)
-    } else {
-        connection.sharding().await
-    };
-    let batches = batches(entries, sharding);
+    let grouping = Grouping::of(connection);
+    let batches = batches(entries, grouping);
     let send = async |batch: &Vec<usize>| {
-        let batch = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
-        renew_batch(connection, &batch, until).await
+        let holds = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
+        let answer = renew_batch(connection, &holds, until).await;
+        let is_doubtful = |place: &usize| match &answer {
+            _ if grouping != Grouping::Together => false,
+            Ok(answer) => {
+                answer.reply[*place] == Ok(Renewed::Gone) && holds[*place].target.key() != holds[0].target.key()
+            }
+            // The refusal may concern one name, or their combination.
+            Err(error) => holds.len() > 1 && !error.is_transient(),
+        };
+        let send_alone = async |place: usize| {
+            let alone = renew_batch(connection, &holds[place..=place], until).await;
+            if answer.is_ok() && alone.as_ref().is_ok_and(|alone| alone.reply != [Ok(Renewed::Gone)]) {
+                connection.server.sharding.note_spread();
+            }
+            (vec![batch[place]], alone)
+        };
+        let mut answers = join_all((0..batch.len()).filter(is_doubtful).map(send_alone)).await;
+        answers.insert(0, (batch.clone(), answer));
+        answers
     };
-    let answers = join_all(batches.iter().map(send)).await;
+    // A later answer for an entry replaces an earlier one.
+    let (batches, answers): (Vec<_>, Vec<_>) = join_all(batches.iter().map(send)).await.into_iter().flatten().unzip();
     // Deadlines count from the sending of a request, so the earliest one is safe for all.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
@@ -48,17 +63,44 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     Ok(Answer::new(Reply::Renewed(results), sent, stamp))
 }
 
-/// Entries with the same script, mode, lease and longest lease can share a batch, if they are on the same server.
-fn batch_key(entry: &Renew, sharding: Sharding) -> impl Ord {
-    let spec = entry.target.spec;
+/// Which names share a script.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Grouping {
+    /// Nothing has shown that there are several servers.
+    Together,
+    BySlot,
+    /// A proxy spreads the keys by a rule of its own.
+    ByName,
+}
+
+impl Grouping {
+    fn of(connection: &Connection) -> Self {
+        if connection.checks_slots() {
+            Self::BySlot
+        } else if connection.server.sharding.is_spread() {
+            Self::ByName
+        } else {
+            Self::Together
+        }
+    }
+}
+
+/// Entries of one group can share a batch if they have the same script, mode, lease and longest lease.
+fn batch_key(entry: &Renew, grouping: Grouping) -> impl Ord {
+    let (spec, key) = (entry.target.spec, entry.target.key());
+    let group = match grouping {
+        Grouping::Together => (0, ""),
+        Grouping::BySlot => (slot_of(key), ""),
+        Grouping::ByName => (0, key),
+    };
     let script = calls_of(spec).renewal(spec);
     let leases = (entry.lease, entry.longest.max(entry.lease));
-    (sharding.group_of(&entry.target), script.name(), spec.mode(), leases)
+    (group, script.name(), spec.mode(), leases)
 }
 
 /// Splits the indices of the entries into batches.
-fn batches(entries: &[Renew], sharding: Sharding) -> Vec<Vec<usize>> {
-    let key = |index: &usize| batch_key(&entries[*index], sharding);
+fn batches(entries: &[Renew], grouping: Grouping) -> Vec<Vec<usize>> {
+    let key = |index: &usize| batch_key(&entries[*index], grouping);
     let mut indices = Vec::from_iter(0..entries.len());
     indices.sort_by_cached_key(key);
     let alike = indices.chunk_by(|one, next| key(one) == key(next));

@@ -1,12 +1,12 @@
 //! The state that all connections to one server share.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::config::RedisConfig;
+use super::connection::sharding::ShardingState;
 use super::endpoint::Endpoint;
 use super::sentinel::Sentinels;
 use super::uptime::Uptime;
@@ -19,8 +19,7 @@ pub(super) struct Server {
     pub(super) clock: Arc<dyn Clock>,
     /// Tracked only if [`RedisConfig::learns_uptime`] is true.
     pub(super) uptime: Uptime,
-    /// When the oldest probe of the sharding began that got no reply.
-    pub(super) unanswered_probe: Mutex<Option<Instant>>,
+    pub(super) sharding: ShardingState,
     locator: Locator,
     round_trips: AtomicU64,
     /// Counts the errors that showed the server to be a replica.
@@ -43,7 +42,7 @@ impl Server {
             config,
             clock,
             uptime: Uptime::default(),
-            unanswered_probe: Mutex::default(),
+            sharding: ShardingState::default(),
             locator,
             round_trips: AtomicU64::new(0),
             demotions: AtomicU64::new(0),

@@ -178,10 +178,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
         let replies = run_losing(0, procedure, &routes[0], &other).await;
         println!("{procedure:?}: {replies} replies");
         assert!(replies >= 2);
-        // On Redis, a keeper's first multi mutex begins with over a hundred equal probes. A few stand for all.
-        let is_probed = matches!(routes[0].1, Network::Redis(_)) && replies > 100;
-        let is_tried = |lost: &u64| !is_probed || *lost <= 8 || lost.is_multiple_of(32) || lost + 24 > replies;
-        runs.extend((1..=replies).filter(is_tried).map(|lost| (lost, procedure)));
+        runs.extend((1..=replies).map(|lost| (lost, procedure)));
     }
     join_all(routes.iter().enumerate().map(async |(index, route)| {
         for &(lost, procedure) in runs.iter().skip(index).step_by(routes.len()) {

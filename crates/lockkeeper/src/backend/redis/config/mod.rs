@@ -95,6 +95,8 @@ pub(crate) struct RedisConfig {
     pub(super) asking: bool,
     /// How many uncontended steps of mutexes must be in flight on a connection before further ones are batched.
     pub(super) batch_threshold: usize,
+    /// Whether a test vouches that the address stands for one server.
+    skips_probe: bool,
 }
 
 impl RedisConfig {
@@ -162,6 +164,11 @@ impl RedisConfig {
 
     pub(crate) const fn is_encrypted(&self) -> bool {
         self.options.tls.is_some()
+    }
+
+    /// Whether the address stands for one server without a probe. Sentinels name a real server, never a proxy.
+    pub(super) const fn is_one_server(&self) -> bool {
+        self.has_sentinels() || self.skips_probe
     }
 
     /// Whether the client must detect restarts of this server.

@@ -8,9 +8,9 @@ use crate::error::Error;
 use crate::{Credentials, Keeper};
 
 impl RedisConfig {
-    /// Batches steps even on an idle connection.
+    /// Batches steps even on an idle connection, and without a probe.
     pub(crate) fn batching_eagerly(mut self) -> Self {
-        self.batch_threshold = 0;
+        (self.batch_threshold, self.skips_probe) = (0, true);
         self
     }
 

@@ -155,6 +155,7 @@ impl RedisConfig {
             sharded: false,
             asking: false,
             batch_threshold: 4,
+            skips_probe: false,
         })
     }
 }

@@ -17,7 +17,6 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Connection;
-use super::sharding::{Sharding, cross_slot};
 use crate::backend::recipes::batch::batch_call;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::script::ScriptCall;
@@ -32,7 +31,7 @@ const MAX_BATCH_LEN: usize = 16;
 /// How many steps are sent alone for each step that a batch skipped. This limits wasted requests to a fifth.
 const PAUSE_PER_MISS: usize = 4;
 
-/// How many steps are sent alone after the server refused a batch, or if it may not have all keys.
+/// How many steps are sent alone after the server refused a batch.
 const PAUSE_AFTER_REFUSAL: usize = 10_000;
 
 /// The result of a step in a batch; `None` if it was skipped.
@@ -70,7 +69,7 @@ impl BatchKind {
 /// The batching state of one connection.
 pub(super) struct Batcher {
     /// The runtime that drives the connection.
-    runtime: Handle,
+    pub(super) runtime: Handle,
     /// How many steps that suit a batch are unanswered.
     in_flight: AtomicUsize,
     /// How many more steps are sent alone.
@@ -142,7 +141,7 @@ impl<'a> BatchCandidate<'a> {
     pub(crate) async fn perform(&self, step: &Step, until: Instant) -> BatchedResult {
         let (server, pause) = (&self.connection.server, &self.connection.batcher.pause);
         let count_down = || pause.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-        if self.ahead < server.config.batch_threshold || count_down().is_ok() {
+        if self.ahead < server.config.batch_threshold || count_down().is_ok() || !self.connection.may_combine_names() {
             return Ok(None);
         }
         let sent = server.now();
@@ -279,9 +278,6 @@ async fn send(
     kind: BatchKind,
     members: &[BatchMember],
 ) -> Result<Vec<Option<Answer>>, StepError> {
-    if connection.sharding().await != Sharding::None {
-        return Err(cross_slot());
-    }
     // No step may take effect after the use-by time that its caller has recorded.
     let windows = members.iter().map(|member| member.window);
     let window = windows.min_by_key(|window| window.use_by).ok_or_else(not_understood)?;

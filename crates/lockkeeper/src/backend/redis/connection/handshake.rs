@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
-use super::sharding::ShardingProof;
 use super::{Batcher, Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
@@ -86,7 +85,7 @@ impl Connection {
             offset: ServerOffset::new(server_time, sent, received),
             is_named: !matches!(replies[1], Value::ServerError(_)),
             batcher: Batcher::new(),
-            sharding: ShardingProof::default(),
+            has_refused_slots: AtomicBool::new(false),
             driver,
             closed,
             replies: AtomicU64::new(0),

@@ -18,7 +18,7 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
 use self::batching::Batcher;
-use self::sharding::{ShardingProof, is_cross_slot};
+use self::sharding::is_cross_slot;
 use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;
@@ -52,7 +52,8 @@ pub(super) struct Connection {
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
     batcher: Batcher,
-    sharding: ShardingProof,
+    /// Whether the server has refused a script with keys of different slots.
+    has_refused_slots: AtomicBool,
     driver: DriverConnection,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,
@@ -194,7 +195,7 @@ impl Connection {
             self.server.note_demotion();
             self.close();
         } else if is_cross_slot(&error) {
-            self.sharding.has_refused_slots.store(true, Ordering::Relaxed);
+            self.has_refused_slots.store(true, Ordering::Relaxed);
         }
         Err(error)
     }

@@ -14,6 +14,7 @@ mod renewal;
 mod rwlock;
 mod scripts;
 mod semaphores;
+mod sharding;
 mod signals;
 mod tokens;
 mod unknown;

@@ -102,17 +102,20 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
             ..renewing(target, owner)
         })
         .collect();
-    let before = stage.engine.round_trips();
     let results = stage.renew(entries.clone()).await.unwrap();
     for (result, (target, _, gone)) in results.iter().zip(&holds) {
         let wanted = if *gone { Renewed::Gone } else { Renewed::Held };
         assert_eq!(*result, Ok(wanted), "{}", target.name);
     }
-    // Each layout needs three calls, for 125 short and 100 long leases, after one probe. Each call may also need a
-    // script load and a retry.
-    assert!(stage.engine.round_trips() - before <= 7 * 3);
+    // Each layout needs three calls, for 125 short and 100 long leases. A lost hold is asked for again, unless it leads
+    // its batch.
+    let lost = holds.iter().filter(|(.., gone)| *gone).count() as u64;
     let (renewed, requests) = stage.counting(stage.renew(entries.clone())).await;
-    assert_eq!((renewed.unwrap().len(), requests), (entries.len(), 6));
+    assert_eq!(renewed.unwrap(), results);
+    assert!((lost..=lost + 6).contains(&requests), "{requests}");
+    let held = entries.iter().zip(&holds).filter(|(_, (.., gone))| !gone);
+    let held = held.map(|(entry, _)| entry.clone()).collect();
+    assert!(stage.counting(stage.renew(held)).await.1 <= 6);
     for entry in &entries {
         assert_eq!(entry.requests.open_until(), 0);
     }

@@ -2,7 +2,6 @@
 //!
 //! The conformance cases run on these stand-ins too. The tests here need several names at once, or expect a refusal.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -96,44 +95,6 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
             assert!(names.iter().filter(|name| keys.contains(name)).eq([&names[1]]));
             one.unlock().await.unwrap();
         }
-    }
-}
-
-#[test(stores)]
-async fn concurrent_acquires_exclude_other_callers() {
-    for restriction in SHARDED {
-        let redis = ManagedRedis::start(restriction).await;
-        for layout in [Layout::Redisson, Layout::Plain] {
-            let [keeper, other] = [(); 2].map(|()| Keeper::connect_lazy(redis.url()).unwrap());
-            keeper.inspect("connects").await.unwrap();
-            let names = names();
-            let mutexes: Vec<_> = names.iter().map(|name| keeper.mutex(name).layout(layout)).collect();
-            let guards = join_all(mutexes.iter().map(|mutex| mutex.lock())).await;
-            assert_held(&other, layout, &names, restriction).await;
-            for unlocked in join_all(guards.into_iter().map(|guard| guard.unwrap().unlock())).await {
-                unlocked.unwrap();
-            }
-        }
-    }
-}
-
-#[test(stores)]
-async fn a_single_server_gets_batches_whatever_it_withholds() {
-    for restriction in [
-        Restriction::Renamed(&[]),
-        Restriction::Renamed(&WITHHELD_COMMANDS),
-        Restriction::Dragonfly,
-    ] {
-        let redis = ManagedRedis::start(restriction).await;
-        let keeper = Keeper::connect(redis.url()).await.unwrap();
-        keeper.inspect("connects").await.unwrap();
-        let mutexes: Vec<_> = names().iter().map(|name| keeper.mutex(name)).collect();
-        let guards = join_all(mutexes.iter().map(|mutex| mutex.lock())).await;
-        // A token is the time at which its script ran.
-        let scripts: HashSet<_> = guards.iter().map(|guard| guard.as_ref().unwrap().token()).collect();
-        assert!(scripts.len() < guards.len() / 2, "{restriction:?}: {scripts:?}");
-        let keys = redis.keys().await;
-        assert!(!keys.iter().any(|key| key.contains("probe")), "{keys:?}");
     }
 }
 

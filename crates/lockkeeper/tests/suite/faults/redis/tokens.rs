@@ -110,7 +110,7 @@ async fn keepers_agree_on_the_clock_key_of_a_slot() {
     assert_eq!(lock_once(&knowing, "a", Layout::Redisson).await.get(), mark + 2);
 }
 
-/// A user without the permission to probe cannot know that the server has all keys.
+/// Neither keeper knows that the server has all keys, and one of them may not even probe.
 #[test(wire)]
 async fn keepers_agree_on_the_clock_key_without_a_probe() {
     let rules = "on >secret ~*clock* ~*order* &* +@all";
