@@ -66,7 +66,7 @@ impl LockRequest {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let limit = match (self.wait, &self.lock_type) {
             (Some(Duration::ZERO), _) => Some(REPLY_TIMEOUT),
-            // A short outage must not cost a job its period. A retry after that period would run the job again.
+            // The library ends its retries by then. This limits the explanation and the clean-up too.
             (None, LockType::JobLock { at_least, .. }) => {
                 Some(DEFAULT_CONNECT_TIMEOUT.min(*at_least).max(REPLY_TIMEOUT))
             }

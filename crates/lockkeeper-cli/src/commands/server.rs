@@ -72,8 +72,18 @@ pub(super) async fn connect_for(server: &Server, wait: Option<Duration>, lease: 
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
-    let timeout = lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT);
-    settings.connect(server.url.or_session_timeout(timeout).reveal()).await
+    settings
+        .connect(server.url.or_session_timeout(session_timeout(lease)).reveal())
+        .await
+}
+
+/// Like [`connect_for`] without a wait, but leaves the connecting and its retries to the first call.
+pub(super) fn connect_lazily(server: &Server, lease: Lease) -> Result<Keeper, Error> {
+    settings(server).connect_lazy(server.url.or_session_timeout(session_timeout(lease)).reveal())
+}
+
+fn session_timeout(lease: Lease) -> Duration {
+    lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT)
 }
 
 /// A builder with the server's password.

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::print_error;
 use super::request::{LockRequest, LockType};
-use super::server::{DEFAULT_CONNECT_TIMEOUT, connect_for};
+use super::server::{DEFAULT_CONNECT_TIMEOUT, connect_for, connect_lazily};
 use crate::arguments::Server;
 
 /// The pause between two attempts.
@@ -64,6 +64,9 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
+    if request.wait.is_none() && matches!(request.lock_type, LockType::JobLock { .. }) {
+        return connect_lazily(server, request.lease);
+    }
     let started = Instant::now();
     let connected = with_retries(request, || connect_for(server, request.wait, request.lease)).await;
     request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
@@ -93,12 +96,7 @@ where
             return Err(Some(error));
         }
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        // Cron would mail the message, even if the job then runs.
-        if request.is_single_attempt() {
-            sleep(RETRY_PAUSE.min(left.unwrap_or_default())).await;
-        } else {
-            retries.wait_after(&error, left).await;
-        }
+        retries.wait_after(&error, left).await;
         last = Some(error);
         // A timeout polls its future first, so it would let an attempt start at the deadline.
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
@@ -118,13 +116,10 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn job(period_ms: u64, wait: Option<Duration>) -> LockRequest {
+    fn mutex(wait: Option<Duration>) -> LockRequest {
         LockRequest {
             names: vec!["job".to_owned()],
-            lock_type: LockType::JobLock {
-                layout: Layout::Redisson,
-                at_least: Duration::from_millis(period_ms),
-            },
+            lock_type: LockType::Mutex(Layout::Redisson),
             lease: Lease::renewed(30 * SECOND),
             wait,
             max_hold: None,
@@ -152,30 +147,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_job_retries_for_ten_seconds() {
-        let request = job(300_000, None);
-        assert_eq!(connect_after(9 * SECOND, &request).await, (true, 10, 9_000));
-        assert_eq!(connect_after(10 * SECOND, &request).await, (false, 10, 10_000));
+    async fn connecting_is_retried_for_ten_seconds() {
+        assert_eq!(connect_after(9 * SECOND, &mutex(None)).await, (true, 10, 9_000));
+        assert_eq!(connect_after(10 * SECOND, &mutex(None)).await, (false, 10, 10_000));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_job_does_not_retry_beyond_its_period() {
-        assert_eq!(connect_after(3 * SECOND, &job(3_500, None)).await, (true, 4, 3_000));
-        assert_eq!(connect_after(4 * SECOND, &job(3_500, None)).await, (false, 4, 3_500));
-        assert_eq!(connect_after(4 * SECOND, &job(4_000, None)).await, (false, 4, 4_000));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_job_with_a_short_period_waits_for_one_reply() {
+    async fn a_wait_of_zero_allows_one_reply() {
         let started = Instant::now();
-        let connected = with_retries(&job(100, None), pending::<Result<(), Error>>).await;
+        let connected = with_retries(&mutex(Some(Duration::ZERO)), pending::<Result<(), Error>>).await;
         assert!(matches!(connected, Err(None)));
         assert_eq!(started.elapsed(), 2 * SECOND);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_given_wait_replaces_the_limits_of_a_job() {
-        let (never, patient) = (job(3_500, Some(Duration::ZERO)), job(3_500, Some(20 * SECOND)));
+    async fn a_given_wait_replaces_the_ten_seconds() {
+        let (never, patient) = (mutex(Some(Duration::ZERO)), mutex(Some(20 * SECOND)));
         assert_eq!(connect_after(SECOND, &never).await, (false, 1, 0));
         assert_eq!(connect_after(19 * SECOND, &patient).await, (true, 20, 19_000));
         assert_eq!(connect_after(20 * SECOND, &patient).await, (false, 20, 20_000));

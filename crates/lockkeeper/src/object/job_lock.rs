@@ -106,6 +106,8 @@ impl JobLock {
     lease_options!();
 
     /// Sets how long a call waits for another run or a cooldown to end. By default it does not wait.
+    ///
+    /// This also replaces the time limit for [retries](Self::try_start). Zero allows a single attempt.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -123,6 +125,15 @@ impl JobLock {
     ///
     /// Releasing or dropping the guard starts the cooldown, for which [`unlock`](MutexGuard::unlock) returns
     /// [`Unlocked::Cooldown`](crate::Unlocked::Cooldown). [`abandon`](MutexGuard::abandon) ends the run without one.
+    ///
+    /// # Retries
+    /// A short outage should not cost the job its period, so the call repeats itself after each
+    /// [retryable](Error::is_retryable) error. It stops after
+    /// [`unreachable_after`](crate::KeeperBuilder::unreachable_after), ten seconds by default, or after the period if
+    /// that is shorter. The first request always gets the usual time for its reply.
+    ///
+    /// A request whose reply was lost may have been granted. The call revokes it before it believes a refusal, so
+    /// `None` can take a few seconds after an outage.
     ///
     /// # Errors
     /// - [`Error::Unreachable`] if the server does not reply. This says nothing about other runs.
@@ -142,11 +153,14 @@ impl JobLock {
             if self.options.period > MAX_COOLDOWN {
                 return Err(too_long(self.options.period, MAX_COOLDOWN));
             }
-            let request = match self.options.wait {
-                Some(_) => self.options.waiting()?,
-                None => self.options.trying()?,
+            let acquired = if self.options.wait.is_some() {
+                let request = self.options.waiting()?;
+                self.queue.get()?.acquire(&request).await
+            } else {
+                let request = self.options.trying()?;
+                self.queue.get()?.start_job(&request).await
             };
-            match self.queue.get()?.acquire(&request).await {
+            match acquired {
                 Ok(inner) => {
                     inner.hold.keep_period(true);
                     // A keeper that closed just before may have revoked the period, so this run must not start.

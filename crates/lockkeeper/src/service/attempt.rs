@@ -97,7 +97,14 @@ impl Request {
     pub(super) fn patience(&self, settings: &Settings, started: Moment, now: Moment) -> Patience {
         let window = self.attempt_window(settings);
         match self.budget {
-            Budget::Try => Patience::for_silence(window.min(settings.response_limit), started),
+            Budget::Try => {
+                let mut patience = Patience::for_silence(window.min(settings.response_limit), started);
+                // After its period, a job would run a second time.
+                if !self.spec.period.is_zero() {
+                    patience.last_retry = started.plus(self.spec.period);
+                }
+                patience
+            }
             _ => Patience::for_silence(window, now).at_most(self.deadline(settings, started)),
         }
     }

@@ -20,13 +20,19 @@ pub(crate) struct Patience {
     pub(super) since: Moment,
     pub(super) span: Duration,
     pub(super) deadline: Moment,
+    /// No retry is sent after this, although a reply may still be awaited.
+    pub(super) last_retry: Moment,
 }
 
 impl Patience {
     /// Lasts for as long as the server answers others.
     pub(crate) const fn for_silence(span: Duration, since: Moment) -> Self {
-        let deadline = Moment::MAX;
-        Self { since, span, deadline }
+        Self {
+            since,
+            span,
+            deadline: Moment::MAX,
+            last_retry: Moment::MAX,
+        }
     }
 
     /// Ends at `deadline`, whatever the server does.

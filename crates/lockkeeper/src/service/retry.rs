@@ -59,7 +59,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
             ),
         };
         // If the retry would come too late, fail now instead of sleeping first.
-        let is_last = !error.is_transient() || again >= until;
+        let is_last = !error.is_transient() || again >= until.min(patience.last_retry);
         let streak = FailureStreak::of(error, sent, answered).after(failures.take());
         if is_last {
             return Err(streak);

@@ -5,6 +5,7 @@ extern crate lockkeeper_testkit;
 
 mod bursts;
 mod fixture;
+mod jobs;
 mod network;
 mod quorum;
 mod redis;

@@ -14,6 +14,7 @@ mod conversion;
 mod direct;
 mod dispatcher;
 mod guard;
+mod job;
 mod poll_order;
 mod registry;
 mod revocation;
@@ -33,6 +34,7 @@ use tracing::Instrument;
 
 pub(crate) use self::closing::ClosingQueue;
 pub(crate) use self::guard::GuardInner;
+use self::job::RevocationCounts;
 use self::poll_order::PollOrder;
 use self::registry::QueueKey;
 pub(crate) use self::registry::QueueRegistry;
@@ -61,6 +63,8 @@ pub(crate) struct WaitQueue {
     changed: Notify,
     /// Used only in the shared queue of a fair mutex.
     poll_order: PollOrder,
+    /// Read only by a job lock.
+    revocations: RevocationCounts,
 }
 
 impl WaitQueue {

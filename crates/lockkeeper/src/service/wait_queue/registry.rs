@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Notify;
 
 use super::WaitQueue;
+use super::job::RevocationCounts;
 use super::poll_order::PollOrder;
 use super::state::QueueState;
 use crate::base::name::Name;
@@ -61,6 +62,7 @@ impl QueueRegistry {
             state: Mutex::new(QueueState::new(Arc::clone(&target))),
             changed: Notify::new(),
             poll_order: PollOrder::default(),
+            revocations: RevocationCounts::default(),
             target,
         });
         *entry = Arc::downgrade(&queue);

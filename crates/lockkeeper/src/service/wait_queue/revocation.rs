@@ -12,6 +12,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use super::WaitQueue;
+use super::job::{EventCount, RevocationCounts};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
@@ -83,6 +84,8 @@ pub(super) struct Revocation {
     may_have_released: bool,
     /// Whether the object is available already. No attempt and no other release must then wait for this one.
     only_repeats: bool,
+    /// Whether a reply has been reported.
+    is_answered: bool,
     /// Whether the queue is waiting for the first reply.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
@@ -99,6 +102,7 @@ impl Revocation {
             class: RequestClass::AttemptCleanUp,
             may_have_released: false,
             only_repeats: false,
+            is_answered: false,
             queue_waits: false,
             caller: None,
         }
@@ -127,9 +131,11 @@ impl Revocation {
     pub(super) fn start(mut self) {
         // Outside tokio, a cancelled acquire may still be on its way to the keeper's thread.
         self.requests.retire();
+        self.count(|counts| &counts.begun);
         if self.requests.are_void() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
-            return self.report(Some(Released::NotThere));
+            self.report(Some(Released::NotThere));
+            return self.count(|counts| &counts.ended);
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
@@ -151,6 +157,7 @@ impl Revocation {
                 next = self.repeat(&mut backoff).boxed().await;
             }
             self.report(None);
+            self.count(|counts| &counts.ended);
             drop(running);
         });
         core.executor.spawn_short(task);
@@ -196,8 +203,18 @@ impl Revocation {
         Some(self.queue.core.clock_now().plus(pause))
     }
 
+    /// Counts an event in the life of an attempt's revocation.
+    fn count(&self, event: fn(&RevocationCounts) -> &EventCount) {
+        if matches!(self.class, RequestClass::AttemptCleanUp) {
+            event(&self.queue.revocations).add_one();
+        }
+    }
+
     /// Passes a reply to the queue and the caller, if they are still waiting for one.
     fn report(&mut self, reply: Option<Released>) {
+        if !std::mem::replace(&mut self.is_answered, true) {
+            self.count(|counts| &counts.answered);
+        }
         if std::mem::take(&mut self.queue_waits) {
             self.queue.released(reply);
         }

@@ -1,0 +1,209 @@
+//! Machines start the same job during an outage, on each store. Exactly one of them runs it.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{Fault, Flavour, Link, Matcher, Network, RedisModel, Seeded, SessionModel, seed};
+use lockkeeper::{Error, JobLock, Keeper, KeeperBuilder, Refusal};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{acquires, ms, releases, secs, timed};
+
+const PERIOD: Duration = secs(300);
+
+/// `None` is Redis.
+type Store = Option<Flavour>;
+
+const STORES: [Store; 4] = [
+    None,
+    Some(Flavour::Etcd),
+    Some(Flavour::ZooKeeper),
+    Some(Flavour::Postgres),
+];
+
+type KeeperFn = dyn Fn(&Link, KeeperBuilder) -> Keeper;
+
+struct Fleet {
+    network: Network,
+    keeper: Box<KeeperFn>,
+    _seeded: Seeded,
+}
+
+impl Fleet {
+    fn on(store: Store, number: u64) -> Self {
+        let (_seeded, network) = (seed(number), Network::new());
+        let keeper: Box<KeeperFn> = if let Some(flavour) = store {
+            let model = SessionModel::new(&network, flavour);
+            Box::new(move |link, builder| model.keeper(link, builder))
+        } else {
+            let model = RedisModel::new(&network);
+            Box::new(move |link, builder| model.keeper(link, builder))
+        };
+        Self {
+            network,
+            keeper,
+            _seeded,
+        }
+    }
+
+    /// A machine that has not connected yet.
+    fn machine(&self) -> Machine {
+        self.machine_from(Keeper::builder())
+    }
+
+    fn machine_from(&self, builder: KeeperBuilder) -> Machine {
+        let link = self.network.link();
+        let keeper = (self.keeper)(&link, builder);
+        let job = keeper.job_lock("job").at_least(PERIOD);
+        Machine {
+            link,
+            job,
+            _keeper: keeper,
+        }
+    }
+}
+
+struct Machine {
+    link: Link,
+    job: JobLock,
+    _keeper: Keeper,
+}
+
+/// Whether the job was started.
+async fn starts(job: &JobLock) -> Result<bool, Error> {
+    Ok(job.try_start().await?.is_some())
+}
+
+/// Asserts that no machine fails, and that one runs the job while `outage` passes.
+async fn assert_one_run(fleet: &Fleet, outage: impl Future<Output = ()>, case: &str) {
+    let machines = [(); 3].map(|()| fleet.machine());
+    let (mut runs, ()) = tokio::join!(join_all(machines.iter().map(|machine| starts(&machine.job))), outage);
+    runs.sort_by_key(|run| run == &Ok(true));
+    assert_eq!(runs, [Ok(false), Ok(false), Ok(true)], "{case}");
+    sleep(secs(60)).await;
+    assert_eq!(starts(&fleet.machine().job).await, Ok(false), "{case}: no period");
+}
+
+#[test(paused, model = STORES)]
+async fn one_machine_runs_the_job_after_a_freeze(store: Store) {
+    for length in [ms(1_990), secs(4), secs(9)] {
+        let fleet = Fleet::on(store, 1);
+        fleet.network.freeze(0);
+        let outage = async {
+            sleep(length).await;
+            fleet.network.thaw(0);
+        };
+        assert_one_run(&fleet, outage, &format!("{length:?}")).await;
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn one_machine_runs_the_job_after_any_retryable_error(store: Store) {
+    let refusals = [Refusal::Durability, Refusal::TooManyClients, Refusal::ReadOnly].map(Fault::Refuse);
+    let losses = [Fault::RefuseConnection, Fault::Lose, Fault::LoseReply];
+    for fault in refusals.into_iter().chain(losses) {
+        let fleet = Fleet::on(store, 1);
+        let rule = fleet.network.on(Matcher::requests()).inject(fault);
+        let outage = async {
+            sleep(secs(4)).await;
+            rule.remove();
+        };
+        assert_one_run(&fleet, outage, &format!("{fault:?}")).await;
+    }
+}
+
+/// Any request may leave a grant that nobody has seen, and that refuses the other machines.
+#[test(paused, model = STORES)]
+async fn one_machine_runs_the_job_after_random_faults(store: Store) {
+    for number in 0..30 {
+        let fleet = Fleet::on(store, number);
+        let end = ms(fastrand::u64(..4_000));
+        fleet.network.choose(move |call| {
+            let delay = ms(fastrand::u64(..2_500));
+            let faults = [
+                Fault::Lose,
+                Fault::LoseReply,
+                Fault::DelayRequest(delay),
+                Fault::DelayReply(delay),
+                Fault::ResetAfterRequest,
+                Fault::ResetInsteadOfReply,
+                Fault::RefuseConnection,
+            ];
+            fastrand::choice(faults).filter(|_| call.at < end && fastrand::u8(..4) > 0)
+        });
+        assert_one_run(&fleet, async {}, &format!("seed {number}")).await;
+    }
+}
+
+/// The other machine has given up, so this one must not take its own grant for another's run.
+#[test(paused)]
+async fn a_machine_whose_grant_was_lost_runs_the_job_once_that_is_revoked() {
+    let fleet = Fleet::on(None, 1);
+    let (unlucky, other) = (fleet.machine(), fleet.machine());
+    unlucky.link.on(acquires("job")).nth(1).lose_replies();
+    unlucky.link.on(releases("job")).times(3).refuse_connections();
+    let (first, second) = tokio::join!(starts(&unlucky.job), starts(&other.job));
+    assert_eq!((first, second), (Ok(true), Ok(false)));
+}
+
+#[test(paused, model = STORES)]
+async fn the_retries_end_with_the_time_limit_or_the_period(store: Store) {
+    for (limit, period, expected) in [
+        (secs(10), PERIOD, secs(10)),
+        (secs(3), PERIOD, secs(3)),
+        (secs(10), ms(3_500), ms(3_500)),
+        (secs(10), ms(600), ms(600)),
+    ] {
+        for is_frozen in [false, true] {
+            let fleet = Fleet::on(store, 1);
+            let machine = fleet.machine_from(Keeper::builder().unreachable_after(limit));
+            if is_frozen {
+                fleet.network.freeze(0);
+            } else {
+                fleet.network.stop(0);
+            }
+            let (outcome, took) = timed(starts(&machine.job.clone().at_least(period))).await;
+            assert!(outcome.as_ref().is_err_and(Error::is_unreachable), "{outcome:?}");
+            // The first request gets the time for one reply.
+            let expected = if is_frozen { expected.max(secs(2)) } else { expected };
+            assert!(
+                took <= expected && took + ms(600) > expected,
+                "{took:?} of {expected:?}"
+            );
+            // The failed call leaves the period to others.
+            fleet.network.heal_all();
+            sleep(ms(100)).await;
+            assert_eq!(starts(&fleet.machine().job).await, Ok(true));
+        }
+    }
+}
+
+/// The call belongs to the period that refused it. Its own late request is no reason to try the next one.
+#[test(paused)]
+async fn a_refused_call_does_not_run_the_next_period() {
+    let fleet = Fleet::on(None, 1);
+    let [early, late] = [(); 2].map(|()| fleet.machine());
+    let began = Instant::now();
+    assert_eq!(starts(&early.job.clone().at_least(secs(5))).await, Ok(true));
+    sleep(secs(4)).await;
+    late.link.on(acquires("job")).cut_after_request();
+    assert_eq!(starts(&late.job.clone().at_least(secs(5))).await, Ok(false));
+    assert!(began.elapsed() <= secs(5));
+}
+
+#[test(paused)]
+async fn only_retryable_errors_are_retried_and_only_if_the_caller_allows() {
+    for (refusal, wait, period) in [
+        (Refusal::Permission, None, PERIOD),
+        (Refusal::Durability, Some(Duration::ZERO), PERIOD),
+        (Refusal::Durability, None, Duration::ZERO),
+    ] {
+        let fleet = Fleet::on(None, 1);
+        let machine = fleet.machine();
+        machine.link.on(acquires("job")).refuse(refusal);
+        let job = machine.job.clone().at_least(period);
+        let job = wait.into_iter().fold(job, JobLock::wait);
+        assert!(matches!(starts(&job).await, Err(Error::Refused { .. })));
+        assert_eq!(machine.link.count(&acquires("job")), 1);
+    }
+}
