@@ -9,7 +9,7 @@ use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Mutex, MutexGuard,
 use tokio::time::{Instant, sleep};
 
 use super::trusted;
-use crate::fixture::{Bed, Client, LAYOUTS, RECHECK, ROUND_TRIP, locking, ms, renewals, secs, spawn, timed};
+use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, locking, ms, renewals, secs, spawn, timed};
 
 const LEASE: Duration = ms(1500);
 const PERIOD: Duration = ms(500);
@@ -181,8 +181,8 @@ async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
     bed.server().remove("stepped");
     let (guard, waited) = timed(waiting).await;
     drop(guard.unwrap().unwrap());
-    // The pause has up to a tenth of jitter.
-    let recheck = if layout == Layout::Plain { ms(100) } else { RECHECK };
+    // A waiter with a queue entry asks again every five seconds. The pause has up to a tenth of jitter.
+    let recheck = if layout == Layout::Plain { ms(100) } else { secs(5) };
     assert!(
         (recheck..=recheck * 11 / 10 + ROUND_TRIP).contains(&waited),
         "{waited:?}"

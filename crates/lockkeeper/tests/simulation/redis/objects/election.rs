@@ -51,7 +51,9 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
 async fn a_lost_message_costs_one_recheck() {
     let bed = bed();
     let client = bed.client();
-    let leadership = bed.client().election("unheard").campaign().await.unwrap();
+    // The observer would also ask again when the lease ends.
+    let election = bed.client().election("unheard").lease(Lease::fixed(RECHECK * 10));
+    let leadership = election.campaign().await.unwrap();
     let mut observation = client.election("unheard").observe();
     assert_eq!(observation.changed().await.unwrap().unwrap().term, leadership.token());
     let observing = spawn(async move { observation.changed().await });
