@@ -92,9 +92,11 @@ pub(super) enum CallKind {
     Heartbeat,
 }
 
+/// The connection of each [`CallKind`], between its requests.
+pub(super) type IdleConnections = Arc<Mutex<[Option<PostgresConnection>; 3]>>;
+
 pub(super) struct CallQueue {
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
-    /// It keeps its connection while no task runs.
     sender: Arc<tokio::sync::Mutex<CallSender>>,
 }
 
@@ -105,7 +107,7 @@ impl fmt::Debug for CallQueue {
 }
 
 impl CallQueue {
-    pub(super) fn new(search: &Arc<PrimarySearch>, kind: CallKind) -> Self {
+    pub(super) fn new(search: &Arc<PrimarySearch>, idle: &IdleConnections, kind: CallKind) -> Self {
         let calls = Arc::new(Mutex::new(Grouping::new()));
         let sender = CallSender {
             search: Arc::clone(search),
@@ -113,7 +115,7 @@ impl CallQueue {
             lane: (kind != CallKind::Quick).then(random_id),
             timeouts: 0,
             calls: Arc::clone(&calls),
-            connection: None,
+            idle: Arc::clone(idle),
             backoff: Backoff::reconnecting(),
             connect_after: None,
         };
@@ -149,7 +151,7 @@ struct CallSender {
     /// The requests that went unanswered since the last prompt reply.
     timeouts: u32,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
-    connection: Option<PostgresConnection>,
+    idle: IdleConnections,
     backoff: Backoff,
     connect_after: Option<Instant>,
 }
@@ -158,17 +160,8 @@ impl CallSender {
     /// Runs until no call waits.
     async fn run(&mut self) {
         while lock(&self.calls).keeps_sender(1) {
-            let connection = match self.connection.take().filter(|old| self.may_use(old)) {
-                Some(connection) => Ok(connection),
-                None => {
-                    if let Some(time) = self.connect_after.take() {
-                        sleep_until(time).await;
-                    }
-                    self.search.connect(None).await
-                }
-            };
-            let failure = match connection {
-                Ok(mut connection) => match self.send(&connection).await {
+            let failure = match self.connection().await {
+                Ok((place, mut connection)) => match self.send(&connection).await {
                     Err(cause @ (Cause::NoReply(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _))) => {
                         if self.kind != CallKind::Quick {
                             self.search.avoid(&connection);
@@ -181,7 +174,7 @@ impl CallSender {
                         if answered.is_ok() && self.kind == CallKind::Heartbeat {
                             self.search.confirm(&mut connection).await;
                         }
-                        self.connection = Some(connection);
+                        lock(&self.idle)[place].get_or_insert(connection);
                         self.backoff.reset();
                         continue;
                     }
@@ -194,6 +187,30 @@ impl CallSender {
                 let waiting = take(&mut lock(&self.calls).waiting);
                 waiting.into_iter().for_each(|call| call.fail_unsent(&cause));
             }
+        }
+    }
+
+    /// Returns a connection for one request, and its place among the idle ones.
+    ///
+    /// If the server is full, that is the connection of another queue. Otherwise many keepers could each have one
+    /// connection, and all wait for a second.
+    async fn connection(&mut self) -> Result<(usize, PostgresConnection), StepError> {
+        let own = self.kind as usize;
+        let kept = lock(&self.idle)[own].take();
+        if let Some(connection) = kept.filter(|old| self.may_use(old)) {
+            return Ok((own, connection));
+        }
+        if let Some(time) = self.connect_after.take() {
+            sleep_until(time).await;
+        }
+        match self.search.connect(None).await {
+            Err(error) if matches!(error.cause, Cause::Refused(Refusal::TooManyClients, _)) => {
+                let mut idle = lock(&self.idle);
+                let mut places = idle.iter_mut().enumerate();
+                let borrowed = places.find_map(|(place, idle)| Some((place, idle.take_if(|old| self.may_use(old))?)));
+                borrowed.ok_or(error)
+            }
+            opened => opened.map(|connection| (own, connection)),
         }
     }
 

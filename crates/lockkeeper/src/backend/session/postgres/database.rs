@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 
-use super::calls::{CallKind, CallQueue};
+use super::calls::{CallKind, CallQueue, IdleConnections};
 use super::config::PostgresConfig;
 use super::connection::PrimarySearch;
 use super::rows::{escape, is_overdue, unescape};
@@ -37,10 +37,11 @@ type SessionMark = SetOnce<Result<bool, StepError>>;
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let search = Arc::new(PrimarySearch::new(config));
+        let idle = IdleConnections::default();
         Self {
-            flushed: CallQueue::new(&search, CallKind::Flushed),
-            quick: CallQueue::new(&search, CallKind::Quick),
-            heartbeats: CallQueue::new(&search, CallKind::Heartbeat),
+            flushed: CallQueue::new(&search, &idle, CallKind::Flushed),
+            quick: CallQueue::new(&search, &idle, CallKind::Quick),
+            heartbeats: CallQueue::new(&search, &idle, CallKind::Heartbeat),
             expiring: Mutex::default(),
             is_reached: AtomicBool::new(false),
             search,
