@@ -50,7 +50,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-#[cfg(repository)]
+#[cfg(all(repository, feature = "__simulation"))]
 pub(crate) use self::config::PING_INTERVAL;
 pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
