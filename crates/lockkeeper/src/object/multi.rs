@@ -158,7 +158,8 @@ impl MultiLock {
     /// - [`Error::Closed`] when the call is at a member whose keeper is closed.
     ///
     /// # Cancelling
-    /// The caller leaves the queue. The members that it has, and a late grant, are released in the background.
+    /// The caller leaves the queue. The members that it has, and a late grant, are released in the background. A future
+    /// that is neither polled nor dropped keeps its members.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. As with a single mutex, a Redis master that had not received

@@ -36,6 +36,7 @@ pub(crate) async fn acquire_all(members: &[SetMember], budget: Budget) -> Result
         limit: &limit,
         members: order.iter().map(|index| &members[*index]).collect(),
         kept: order.iter().map(|_| None).collect(),
+        was_refresh_too_slow: false,
     };
     let result = set.complete().await;
     let mut guards = Vec::from_iter(order.into_iter().zip(set.kept));
@@ -62,6 +63,8 @@ struct PartialSet<'a> {
     limit: &'a TimeLimit<'a>,
     members: Vec<&'a SetMember>,
     kept: Vec<Option<KeptMember>>,
+    /// Whether a member was lost during the last refresh.
+    was_refresh_too_slow: bool,
 }
 
 impl PartialSet<'_> {
@@ -202,24 +205,39 @@ impl PartialSet<'_> {
     /// Refreshes the members if one needs it. A member that is lost counts as missing again.
     async fn refresh(&mut self) -> Result<(), Error> {
         let limit = self.limit;
-        let is_stale = self.fresh_for() == Some(Duration::ZERO);
-        let check = async |slot: &mut Option<KeptMember>| {
+        self.drop_lost()?;
+        // A lease may be too short to outlast any refresh. The set would then never be complete.
+        let is_futile = self.was_refresh_too_slow && self.kept.iter().all(Option::is_some);
+        if is_futile || self.fresh_for() != Some(Duration::ZERO) {
+            return Ok(());
+        }
+        let refresh = async |slot: &mut Option<KeptMember>| {
             let Some(kept) = slot else { return Ok(()) };
-            let mut result = kept.guard.check();
-            if is_stale && result.is_ok() {
-                let refreshed = limit.core.timeout_at(limit.deadline, kept.refresh()).await;
-                result = refreshed.unwrap_or_else(|| Err(limit.timed_out(&kept.guard.queue)));
-            }
+            let refreshed = limit.core.timeout_at(limit.deadline, kept.refresh()).await;
+            let result = refreshed.unwrap_or_else(|| Err(limit.timed_out(&kept.guard.queue)));
             result.inspect_err(|_| *slot = None)
         };
-        let checks = join_all(self.kept.iter_mut().map(check)).await;
+        let before = self.kept.iter().flatten().count();
+        let results = join_all(self.kept.iter_mut().map(refresh)).await;
         let is_final = |error: &Error| limit.budget == Budget::Try || !(error.is_lost() || limit.outlasts(error));
-        if let Some(error) = checks.into_iter().filter_map(Result::err).find(is_final) {
+        if let Some(error) = results.into_iter().filter_map(Result::err).find(is_final) {
             return Err(error);
         }
         // A member may have expired while another one was refreshed.
+        self.drop_lost()?;
+        self.was_refresh_too_slow = self.kept.iter().flatten().count() < before;
+        Ok(())
+    }
+
+    /// Releases the members that are lost. A caller that only tries fails instead.
+    fn drop_lost(&mut self) -> Result<(), Error> {
         for slot in &mut self.kept {
-            slot.take_if(|kept| kept.guard.loss().is_some());
+            if let Some(reason) = slot.as_ref().and_then(|kept| kept.guard.loss()) {
+                *slot = None;
+                if self.limit.budget == Budget::Try {
+                    return Err(Error::Lost(reason));
+                }
+            }
         }
         Ok(())
     }

@@ -167,6 +167,20 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
     assert!(remaining >= LIFETIME - LIFETIME / 10 - reserved, "{remaining:?}");
 }
 
+/// They sort before the busy names, so the caller keeps them through its longest waits.
+#[test(model = [Store::Redis, Store::Etcd])]
+fn readers_writers_and_permits_are_refreshed_too(store: Store) {
+    let set = |keeper: &Keeper| {
+        let set = a_and_b(keeper).read(keeper.rwlock("0")).write(keeper.rwlock("1"));
+        // The world would report the counter of a semaphore on Redis as a leak.
+        let permit = (store != Store::Redis).then(|| keeper.semaphore("2").permits(2));
+        let set = permit.into_iter().fold(set, MultiLock::permit);
+        set.lease(Lease::fixed(ms(1_000))).margin(ms(20))
+    };
+    let remaining = serve(store, ms(1), queues(3, ms(1_000), FAIR), set).remaining;
+    assert!(remaining >= ms(900 - 20 - 12), "{remaining:?}");
+}
+
 #[test(model = Store::ALL)]
 fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
     let scenario = || Scenario {

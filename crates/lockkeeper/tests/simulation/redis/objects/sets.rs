@@ -113,6 +113,31 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
     assert_eq!(soon("both", both.lock()).await.unwrap().remaining(), whole);
 }
 
+/// The far member is stale after each round trip, and the near one expires during its refresh.
+#[test(paused)]
+async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acquired_last() {
+    let beds = [bed(), bed()];
+    let [near, far] = beds.each_ref().map(Bed::client);
+    far.link.set_latency(ms(150));
+    let both = MultiLock::new()
+        .mutex(far.mutex("a").lease(Lease::fixed(secs(2))))
+        .mutex(near.mutex("b").max_hold(ms(200)));
+    let tried = soon("the try", both.try_lock()).await;
+    assert_eq!(tried.unwrap_err(), Error::Lost(LossReason::MaxHoldReached));
+    let guard = soon("both", both.lock()).await.unwrap();
+    assert!(guard.remaining() >= ms(180), "{:?}", guard.remaining());
+}
+
+/// A single mutex would be granted too, with what is left of its lease.
+#[test(paused, model = [1_usize, 2])]
+async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
+    let bed = bed();
+    let client = bed.client();
+    client.link.set_latency(ms(150));
+    let set = client.multi_mutex(&["a", "b"][..count]).max_hold(ms(500));
+    assert_eq!(set.wait(secs(10)).lock().await.unwrap().state(), HoldState::Held);
+}
+
 #[test(paused)]
 async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     let bed = bed();
