@@ -87,7 +87,7 @@ pub(crate) struct Waiting {
 pub(crate) struct Starving {
     /// Random, and the same in all its attempts.
     pub(crate) id: u32,
-    /// How long it has been refused, in milliseconds.
+    /// How long it claims to have been refused, in milliseconds. The longest wait gets the priority.
     pub(crate) waited: u64,
 }
 

@@ -30,6 +30,10 @@ const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 /// A process starves if it is refused for this long although the object is released meanwhile.
 const STARVING_AFTER: Duration = Duration::from_secs(1);
 
+/// Processes that have starved for this long draw lots for the priority, by claiming a random longer wait. The oldest
+/// may never be able to use its turn, because it is too far away or wants too many permits.
+const LOTS_AFTER: Duration = Duration::from_secs(10);
+
 pub(super) fn start(queue: &Arc<WaitQueue>) {
     let dispatcher = Dispatcher {
         queue: Arc::clone(queue),
@@ -240,7 +244,11 @@ impl Dispatcher {
         let has_seen_release = self.subscription.as_ref()?.channel().messages() > 0;
         (has_seen_release && waited >= STARVING_AFTER).then(|| Starving {
             id: *self.starving_id.get_or_insert_with(|| fastrand::u32(..)),
-            waited: whole_milliseconds(waited),
+            waited: whole_milliseconds(if waited < LOTS_AFTER {
+                waited
+            } else {
+                LOTS_AFTER.mul_f64(1.0 + fastrand::f64())
+            }),
         })
     }
 

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use lockkeeper::Layout;
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, Client, ms, secs, spawn, timed, until};
+use crate::fixture::{Bed, Client, acquires, ms, secs, spawn, timed, until};
 
 const RECORD: &str = "lockkeeper_yield:{a}";
 
@@ -70,6 +70,59 @@ async fn far_processes_are_all_served(place: Place) {
         guard.unlock().await.unwrap();
     };
     let (_, took) = timed(join_all((0..10).map(|_| use_once(far_client(&bed))))).await;
+    assert!(took < secs(15), "{took:?}");
+}
+
+/// The older process is so far away that each of its turns passes unused. The fenced mutex never yields.
+#[test(paused)]
+async fn a_process_that_misses_its_turns_does_not_keep_them_from_a_younger_one() {
+    let bed = Bed::new(Layout::Redisson);
+    let (near, too_far) = (bed.client().fenced_mutex("a"), bed.client());
+    spawn(async move {
+        for _ in 0..10_000 {
+            let _guard = near.lock().await.unwrap();
+            sleep(ms(900)).await;
+        }
+    });
+    too_far.link.set_latency(ms(200));
+    let older = spawn(async move { too_far.fenced_mutex("a").lock().await.map(drop) });
+    sleep(secs(20)).await;
+    let _guard = far_client(&bed).fenced_mutex("a").wait(secs(60)).lock().await.unwrap();
+    assert!(!older.is_finished());
+}
+
+#[test(paused)]
+async fn a_wait_for_too_many_permits_does_not_keep_the_turns_from_a_younger_one() {
+    let bed = Bed::new(Layout::Redisson);
+    let [near, greedy, far] =
+        [bed.client(), bed.client(), far_client(&bed)].map(|client| client.semaphore("a").permits(2));
+    let _one = near.acquire().await.unwrap();
+    spawn(async move {
+        for _ in 0..10_000 {
+            let _other = near.acquire().await.unwrap();
+            sleep(ms(400)).await;
+        }
+    });
+    spawn(async move { greedy.acquire_many(2).await });
+    sleep(secs(20)).await;
+    drop(far.wait(secs(60)).acquire().await.unwrap());
+}
+
+/// They begin to wait together, so each node sees another of them as the oldest.
+#[test(paused)]
+async fn processes_that_are_each_near_another_node_are_served() {
+    let bed = Place::Quorum.bed();
+    contend(&bed, 1, ms(400));
+    sleep(ms(100)).await;
+    let waits = [0, 1, 2].map(async |home| {
+        let client = bed.client();
+        client.link.set_latency(ms(10));
+        let abroad = acquires("a").when(move |call| call.node != home);
+        let _delay = client.link.on(abroad).delay_requests(ms(80));
+        let guard = client.mutex("a").wait(secs(60)).lock().await.unwrap();
+        guard.unlock().await.unwrap();
+    });
+    let (_, took) = timed(join_all(waits)).await;
     assert!(took < secs(15), "{took:?}");
 }
 
