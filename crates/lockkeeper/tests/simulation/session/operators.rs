@@ -39,6 +39,9 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
         let reads = if is_named { Duration::ZERO } else { ROUND_TRIP * 2 };
         assert_eq!(timed(hold.lost()).await, (LossReason::GoneOnServer, reads), "{name}");
     }
+    // The other members stay held until the work has stopped.
+    assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_contention());
+    assert_eq!(multi.unlock().await.ok(), None);
     assert_eq!(timed(operator.mutex("m1").lock()).await.1, ROUND_TRIP);
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
@@ -80,7 +83,8 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     let site = Site::on(flavour);
     let (keeper, opened) = (site.process().await, Instant::now());
     let semaphore = keeper.semaphore("permits").permits(3);
-    let kept = keeper.multi_mutex(["kept", "kept too"]).lock().await.unwrap();
+    // The waiter uses another kind of mutex, so it waits in the store and not in the process.
+    let kept = keeper.fair_mutex("kept").lock().await.unwrap();
     let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), site.enqueue(&keeper, "kept").await);
     let job = keeper.job_lock("job").at_least(LONG);
     job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
@@ -94,11 +98,11 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     site.model.restore(backup);
 
     // The keeper checks its entries in each third of its session timeout.
-    let entries = || ["mutex", "writer", "permits", "job", "kept", "kept too"].map(|name| site.roles(name).len());
+    let entries = || ["mutex", "writer", "permits", "job", "kept"].map(|name| site.roles(name).len());
     sleep_until(opened + secs(10) - ROUND_TRIP).await;
-    assert_eq!(entries(), [1, 1, 3, 1, 2, 1]);
+    assert_eq!(entries(), [1, 1, 3, 1, 2]);
     sleep(ROUND_TRIP * 3).await;
-    assert_eq!(entries(), [0, 0, 1, 1, 2, 1]);
+    assert_eq!(entries(), [0, 0, 1, 1, 2]);
     assert_eq!(semaphore.available_permits().await, Ok(2));
     kept_permit.unlock().await.unwrap();
     kept.unlock().await.unwrap();

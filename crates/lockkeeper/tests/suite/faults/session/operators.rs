@@ -40,6 +40,9 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
         let lost = timeout(PATIENCE, hold.lost()).await;
         assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
     }
+    // The other members stay held until the work has stopped.
+    assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_contention());
+    assert_eq!(multi.unlock().await.ok(), None);
     drop(operator.mutex("m1").wait(PATIENCE).lock().await.unwrap());
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
@@ -54,7 +57,8 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let url = ensemble.fresh_url() + "?session-timeout=30s";
     let keeper = Keeper::connect(&url).await.unwrap();
     let (lease, semaphore) = (Lease::renewed(LONG), keeper.semaphore("permits").permits(3));
-    let kept = keeper.multi_mutex(["kept", "kept too"]).lease(lease).lock().await;
+    // The waiter uses another kind of mutex, so it waits in the store and not in the process.
+    let kept = keeper.fair_mutex("kept").lease(lease).lock().await;
     let (kept, kept_permit) = (kept.unwrap(), semaphore.clone().lease(lease).acquire().await.unwrap());
     let waiter = enqueue(&keeper, "kept").await;
     let job = keeper.job_lock("job").at_least(LONG);
