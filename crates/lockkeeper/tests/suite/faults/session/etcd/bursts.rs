@@ -21,8 +21,15 @@ async fn on_a_slow_server(site: &Site, burst: impl AsyncFnOnce(&Keeper)) {
         for _ in 0..25 {
             site.relay.hold_replies();
             sleep(Duration::from_millis(200)).await;
+            let sent = keeper.round_trips();
             site.relay.release();
-            sleep(Duration::from_millis(1)).await;
+            // On a busy machine, the relay could miss a pause of a fixed length. New requests show that it has not.
+            let has_reacted = async {
+                while keeper.round_trips() == sent {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let _ = timeout(Duration::from_secs(1), has_reacted).await;
         }
     };
     let is_in_doubt = async {
