@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A monotonic clock for deadlines that keeps running during system suspend.
@@ -59,6 +60,29 @@ impl Moment {
     /// The time from `earlier` to this moment, or zero if `earlier` is later.
     pub(crate) const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// A [`Moment`] that threads share without a lock.
+#[derive(Debug, Default)]
+pub(crate) struct AtomicMoment(AtomicU64);
+
+impl AtomicMoment {
+    pub(crate) fn new(moment: Moment) -> Self {
+        Self(AtomicU64::new(moment.as_nanos()))
+    }
+
+    pub(crate) fn get(&self) -> Moment {
+        Moment::from_nanos(self.0.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set(&self, moment: Moment) {
+        self.0.store(moment.as_nanos(), Ordering::Release);
+    }
+
+    /// Keeps the later of the two.
+    pub(crate) fn raise(&self, moment: Moment) {
+        self.0.fetch_max(moment.as_nanos(), Ordering::AcqRel);
     }
 }
 

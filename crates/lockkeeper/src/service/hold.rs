@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
-use crate::base::clock::Moment;
+use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
 use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
@@ -223,7 +223,7 @@ impl Hold {
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
         if !self.is_lost(now) {
             let deadline = sent.plus(trusted).min(self.max_deadline.get());
-            self.deadline.0.fetch_max(deadline.as_nanos(), Ordering::AcqRel);
+            self.deadline.raise(deadline);
             self.doubtful_from.set(renewal_overdue(self.spec(), sent));
             self.renewals.confirmed();
             self.changed.notify_waiters();
@@ -296,23 +296,5 @@ fn renewal_overdue(spec: &HoldSpec, sent: Moment) -> Moment {
         sent.plus(spec.terms.lease.duration() / 2)
     } else {
         Moment::MAX
-    }
-}
-
-/// A [`Moment`] that threads share without a lock.
-#[derive(Debug, Default)]
-pub(super) struct AtomicMoment(AtomicU64);
-
-impl AtomicMoment {
-    fn new(moment: Moment) -> Self {
-        Self(AtomicU64::new(moment.as_nanos()))
-    }
-
-    pub(super) fn get(&self) -> Moment {
-        Moment::from_nanos(self.0.load(Ordering::Acquire))
-    }
-
-    pub(super) fn set(&self, moment: Moment) {
-        self.0.store(moment.as_nanos(), Ordering::Release);
     }
 }

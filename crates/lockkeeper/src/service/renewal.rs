@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::Notify;
 
-use super::hold::{AtomicMoment, Hold};
+use super::hold::Hold;
 use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
-use crate::base::clock::Moment;
+use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;

@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-use super::hold::AtomicMoment;
 use super::outage::{Patience, ServerHealth};
 use super::{Core, OnDrop, lock};
-use crate::base::clock::Moment;
+use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::engine::{Answer, Cause, Engine, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
 

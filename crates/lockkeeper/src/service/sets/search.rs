@@ -12,13 +12,12 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::{GuardResult, TimeLimit};
-use crate::base::clock::Moment;
+use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::engine::{Lane, StepError, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
-use crate::service::hold::AtomicMoment;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::{confirmation, recheck_after};
 use crate::service::{Core, OnDrop, lock};
