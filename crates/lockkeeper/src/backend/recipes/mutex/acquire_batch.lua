@@ -21,5 +21,10 @@ return grant_batch(function(_, key, owner, record, expiry)
   -- The first PEXPIREAT changes nothing. It shows that the locks will get their expiry.
   may_expire = may_expire or pcall('PEXPIREAT', key, expiry) == 0
   local is_written = may_expire and pcall('HSET', key, owner, '1', owner .. '${GRANT_SUFFIX}', record) == 2
-  return is_written and call('PEXPIREAT', key, expiry)
+  local has_expiry = is_written and pcall('PEXPIREAT', key, expiry) == 1
+  if is_written and not has_expiry then
+    -- The user may run that command only on some keys.
+    call('HDEL', key, owner, owner .. '${GRANT_SUFFIX}')
+  end
+  return has_expiry
 end)

@@ -3,21 +3,24 @@ do
   local function try_each(try, key)
     return ${TRIES}
   end
-  local key = unpack(KEYS, 1, 1)
+  local key, ask = unpack(KEYS, 1, 1), redis.acl_check_cmd
   -- This fails before Redis 7, and for a command that does not exist.
-  local _, are_allowed = _G.pcall(try_each, redis.acl_check_cmd, key)
+  local can_ask, are_allowed = _G.pcall(try_each, ask, key)
   if are_allowed ~= true then
     local refusal
     try_each(function(command, ...)
-      local result = redis.pcall(command, ...)
+      local is_forbidden = can_ask and not ask(command, ...)
+      -- Running a forbidden command changes nothing, and enters it in the server's ACL LOG.
+      local result = (is_forbidden or not can_ask) and redis.pcall(command, ...)
       local message, name = type(result) == 'table' and result.err or '', "'" .. string.lower(command) .. "'"
-      if string.find(message, "can't run this command") or string.find(message, 'no permissions to run') then
+      local says_so = string.find(message, "can't run this command") or string.find(message, 'no permissions to run')
+      if is_forbidden or says_so then
         refusal = 'NOPERM this user has no permissions to run the ' .. name .. ' command'
       elseif string.find(message, 'Unknown .*command') or string.find(message, 'not allowed from script') then
         refusal = 'ERR unknown command ' .. name
       end
       return not refusal and not string.find(message, 'OOM command', 1, true)
-    end, key .. '\255')
+    end, can_ask and key or key .. '\255')
     if refusal then
       return {err = refusal}
     end

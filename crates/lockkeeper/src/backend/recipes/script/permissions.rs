@@ -3,8 +3,9 @@
 //! Redis does not undo a script that fails halfway, so a forbidden `PEXPIRE` would leave a lock without expiry. An
 //! administrator can change a user at any time, so each call checks again. The error names the command.
 //!
-//! From Redis 7 on, a script can ask `redis.acl_check_cmd`. On older servers, and if that finds a fault, the script
-//! tries each command on a key that does not exist. That is its first key and the byte 255, which no name contains.
+//! From Redis 7 on, a script asks `redis.acl_check_cmd` whether it may run each command on its first key. On older
+//! servers, and if a command does not exist, the script tries each command on a key that does not exist. That is its
+//! first key and the byte 255, which no name contains.
 
 const CHECK: &str = include_str!("permissions.lua");
 

@@ -1,6 +1,7 @@
 //! Checks on a real server that the guide's permissions are sufficient, and that each is necessary.
 
 mod forbidding;
+mod lasting;
 mod patterns;
 mod trial;
 
