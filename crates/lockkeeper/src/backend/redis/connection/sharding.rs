@@ -68,7 +68,8 @@ pub(crate) enum Sharding {
 #[derive(Default)]
 pub(in crate::backend::redis) struct ShardingState {
     schedule: Mutex<ProbeSchedule>,
-    /// Whether a key has been found on another server than the first key of a script.
+    /// Whether a key has been found on another server than the first key of a script. No later probe overrules this,
+    /// because a probe can miss a server.
     is_spread: AtomicBool,
 }
 
@@ -163,6 +164,9 @@ impl Connection {
         if self.server.config.is_one_server() {
             return true;
         }
+        if self.server.sharding.is_spread() {
+            return false;
+        }
         let (now, mut schedule) = (Instant::now(), lock(&self.server.sharding.schedule));
         let (is_due, is_proven) = (schedule.count_step(self.id, now), schedule.is_proven(self.id, now));
         drop(schedule);
@@ -186,8 +190,13 @@ impl Connection {
         if self.checks_slots() {
             return Ok(Sharding::BySlot);
         }
-        let mut left = if self.server.config.is_one_server() { 0 } else { routes };
-        let mut round_len = FIRST_ROUND_LEN;
+        if self.server.config.is_one_server() {
+            return Ok(Sharding::None);
+        }
+        if self.server.sharding.is_spread() {
+            return Ok(Sharding::ByProxy);
+        }
+        let (mut left, mut round_len) = (routes, FIRST_ROUND_LEN);
         while left > 0 {
             let len = left.min(std::mem::replace(&mut round_len, ROUND_LEN));
             // The probe's own key is no effect that a caller must undo.
@@ -259,6 +268,11 @@ mod tests {
         /// Makes the next step that suits a batch start a probe.
         pub(in crate::backend::redis) fn make_due(&self) {
             lock(&self.schedule).steps = ROUTES;
+        }
+
+        /// Records a probe that has found one server, as if it had missed the others or had run before they came.
+        pub(in crate::backend::redis) fn assume_one_server(&self) {
+            lock(&self.schedule).end_probe(Instant::now(), Some(u64::MAX));
         }
 
         /// Whether the probe has found one server. `None` until it has ended.

@@ -5,7 +5,8 @@ use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{ManagedRedis, Restriction, wait_until};
 
 use super::*;
-use crate::backend::redis::connection::sharding::ROUTES;
+use crate::backend::redis::connection::Connection;
+use crate::backend::redis::connection::sharding::{ROUTES, Sharding};
 use crate::engine::Cause;
 use crate::error::Refusal;
 
@@ -108,6 +109,31 @@ async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     }
     let is_spread = client.engine.server.sharding.is_spread();
     assert_eq!(is_spread, restriction != Restriction::ChecksSlots);
+}
+
+#[test(wire)]
+async fn a_shard_that_a_renewal_has_found_outweighs_a_probe() {
+    let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
+    let client = Client::of(redis.url());
+    let (holds, _) = client.burst(50).await;
+    client.engine.server.sharding.assume_one_server();
+    client.ask(holds).await.unwrap();
+    let (holds, _) = client.burst(100).await;
+    client.assert_excluded_by(&holds).await;
+}
+
+/// The short probe misses this shard about once in four times, and a lazy keeper's callers keep trying.
+#[test(wire)]
+async fn replicas_stay_refused_once_a_small_shard_was_found() {
+    let redis = ManagedRedis::start(Restriction::SmallShard).await;
+    let client = Client::of(&format!("{}?replicas=1", redis.url()));
+    let connection = Connection::open(&client.engine.server).await.unwrap();
+    assert_eq!(connection.sharding().await, Sharding::ByProxy);
+    for _ in 0..40 {
+        let refused = client.ask(asking(&target(Layout::Redisson, "a"), &owner())).await;
+        let cause = refused.unwrap_err().cause;
+        assert!(matches!(cause, Cause::Refused(Refusal::Unsupported, _)), "{cause:?}");
+    }
 }
 
 #[test(stores = [Restriction::Renamed(&WITHHELD_COMMANDS), Restriction::Dragonfly])]
