@@ -18,6 +18,9 @@ const REDISSON_HELPERS: [&str; 4] = [
     "redisson_unlock_latch:",
 ];
 
+/// Another spelling is another lock, so a client that kept the old one would not be excluded.
+const RENAME: &str = "change it in every client that uses it";
+
 /// What a keeper puts before each name on the server. It is empty by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Prefix(String);
@@ -150,14 +153,13 @@ pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
         return Ok(());
     };
     if before.is_empty() && after.is_empty() {
-        let why = format!("it would share the queue and other helper keys of the name {tag:?}; omit the braces");
+        let why = format!("it would share the queue and other helper keys of the name {tag:?}; {RENAME}");
         return Err(Error::invalid("name", why));
     }
     let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());
     if after.ends_with(":timeout") || without_number.ends_with(":rwlock_timeout:") {
-        let why = "after a hash tag, :timeout and :rwlock_timeout:N end the helper keys of other names; choose \
-                   another ending";
-        return Err(Error::invalid("name", why));
+        let why = "after a hash tag, :timeout and :rwlock_timeout:N end the helper keys of other names";
+        return Err(Error::invalid("name", format!("{why}; {RENAME}")));
     }
     Ok(())
 }
@@ -167,18 +169,16 @@ fn check_start(what: &'static str, text: &str) -> Result<(), Error> {
     let start = text.split_inclusive(':').next().unwrap_or_default();
     if start.starts_with("lockkeeper_") && start.ends_with(':') || REDISSON_HELPERS.contains(&start) {
         let why = format!("keys that start with {start:?} are reserved for the helper keys of other names");
-        return Err(Error::invalid(what, why + "; choose another start"));
+        return Err(Error::invalid(what, format!("{why}; {RENAME}")));
     }
     Ok(())
 }
 
 fn check_braces(text: &str) -> Result<(), Error> {
     if !braces_keep_one_slot(text) {
-        return Err(Error::invalid(
-            "name",
-            "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; omit them, \
-             or write one non-empty pair as in {orders}:42",
-        ));
+        let why = "its braces are not a valid hash tag as in {orders}:42, so a cluster would put its helper keys in \
+                   another slot";
+        return Err(Error::invalid("name", format!("{why}; {RENAME}")));
     }
     Ok(())
 }
@@ -301,6 +301,15 @@ mod tests {
             ("shop:", "redisson_lock_token:{job}"),
         ] {
             assert!(name(prefix, text).is_ok(), "{prefix}{text}");
+        }
+    }
+
+    /// Another spelling is another key, which would not exclude a client that keeps the first.
+    #[test]
+    fn a_refused_name_must_change_in_every_client() {
+        for text in ["{job}", "{a}:timeout", "lockkeeper_jobs:a", "a{b"] {
+            let error = Prefix::default().name(text).unwrap_err().to_string();
+            assert!(error.contains("in every client that uses it"), "{error}");
         }
     }
 
