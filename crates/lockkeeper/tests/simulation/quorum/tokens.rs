@@ -72,6 +72,38 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
     }
 }
 
+/// Before each grant, any one node moves ahead by about the limit, and any minority may be cut off.
+#[test(paused, model = QUORUMS)]
+async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
+    for seed in 0..3 {
+        let (bed, mut random) = (nodes.bed(), fastrand::Rng::with_seed(seed));
+        let mut last = [0; 2];
+        for _ in 0..40 {
+            let (node, name) = (bed.node(random.usize(..nodes.0)), random.usize(..2));
+            let step = secs([0, 1, 3_599, 3_601][random.usize(..4)]);
+            let ahead = last[name] + u64::try_from(step.as_micros()).unwrap();
+            match random.bool() {
+                true => node.step_clock_forward(step),
+                false => node.set_text(&format!("redisson_lock_token:{{{name}}}"), &ahead.to_string(), None),
+            }
+            let (client, is_whole) = (bed.client(), random.bool());
+            for _ in nodes.minority().filter(|_| !is_whole) {
+                client.link.partition_from(random.usize(..nodes.0));
+            }
+            match client.mutex(&name.to_string()).try_lock().await {
+                Ok(guard) => {
+                    let before = std::mem::replace(&mut last[name], guard.token().get());
+                    assert!(before < last[name], "seed {seed}: {} after {before}", last[name]);
+                    guard.unlock().await.unwrap();
+                }
+                Err(error) => assert!(!is_whole, "seed {seed}: {error:?}"),
+            }
+            // Whatever a cut-off client has left expires.
+            sleep(secs(60)).await;
+        }
+    }
+}
+
 /// The other node may be the only one that knows the last token, so neither token can be used.
 #[test(paused)]
 async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
