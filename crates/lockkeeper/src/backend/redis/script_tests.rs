@@ -194,6 +194,10 @@ fn what_is_sent_is_what_is_declared() {
 
 #[test]
 fn no_key_is_built_inside_a_script() {
+    let starts_with_key = |arguments: &str| {
+        let starts = ["KEYS[", "key", "unpack(KEYS", "unpack(key", "...)"];
+        starts.iter().any(|start| arguments.trim_start().starts_with(start))
+    };
     for script in all() {
         for line in code(script) {
             assert!(
@@ -212,12 +216,12 @@ fn no_key_is_built_inside_a_script() {
                         _ => None,
                     }
                     .unwrap_or(arguments);
-                    let first = arguments.trim_start();
-                    let is_key = ["KEYS[", "key", "unpack(KEYS", "unpack(key"]
-                        .iter()
-                        .any(|key| first.starts_with(key));
-                    assert!(is_key, "{}: {line}", script.name());
+                    assert!(starts_with_key(arguments), "{}: {line}", script.name());
                 }
+            }
+            // This function passes its arguments on.
+            for arguments in line.split("are_absent(").skip(1) {
+                assert!(starts_with_key(arguments), "{}: {line}", script.name());
             }
         }
     }
