@@ -55,18 +55,14 @@ impl Fleet {
         let link = self.network.link();
         let keeper = (self.keeper)(&link, builder);
         let job = keeper.job_lock("job").at_least(PERIOD);
-        Machine {
-            link,
-            job,
-            _keeper: keeper,
-        }
+        Machine { link, job, keeper }
     }
 }
 
 struct Machine {
     link: Link,
     job: JobLock,
-    _keeper: Keeper,
+    keeper: Keeper,
 }
 
 /// Whether the job was started.
@@ -206,4 +202,71 @@ async fn only_retryable_errors_are_retried_and_only_if_the_caller_allows() {
         assert!(matches!(starts(&job).await, Err(Error::Refused { .. })));
         assert_eq!(machine.link.count(&acquires("job")), 1);
     }
+}
+
+/// A slow machine is refused by a lost grant. Its entry then refuses the retry of that grant's machine.
+#[test(paused, model = STORES)]
+async fn two_machines_do_not_leave_the_job_to_each_other(store: Store) {
+    for start in [1_000, 1_200, 1_400, 1_600] {
+        let fleet = Fleet::on(store, 1);
+        let (unlucky, slow) = (fleet.machine(), fleet.machine());
+        for machine in [&unlucky, &slow] {
+            machine
+                .keeper
+                .mutex("first")
+                .lock()
+                .await
+                .unwrap()
+                .unlock()
+                .await
+                .unwrap();
+        }
+        slow.link.set_latency(ms(400));
+        let held = unlucky.link.on(Matcher::requests()).hold_replies();
+        let outage = async {
+            sleep(ms(2_010)).await;
+            held.release();
+        };
+        let later = async {
+            sleep(ms(start)).await;
+            starts(&slow.job).await
+        };
+        let (first, second, ()) = tokio::join!(starts(&unlucky.job), later, outage);
+        assert_ne!(first.unwrap(), second.unwrap(), "{start}");
+    }
+}
+
+/// The refusal is on its way while the revocation is answered. It proves no other run, so the call must fail.
+#[test(paused)]
+async fn a_refusal_by_the_own_lost_grant_is_not_taken_for_a_run() {
+    let fleet = Fleet::on(None, 1);
+    let machine = fleet.machine();
+    let sent = std::sync::Mutex::new(Vec::new());
+    let (is_acquire, is_release) = (acquires("job"), releases("job"));
+    fleet.network.choose(move |call| {
+        let mut sent = sent.lock().unwrap();
+        if is_release.matches(call) {
+            return (call.at < ms(2_300)).then_some(Fault::RefuseConnection);
+        }
+        sent.extend(is_acquire.matches(call).then_some(call.at));
+        match sent.len() {
+            1 => Some(Fault::LoseReply),
+            2 => Some(Fault::DelayReply(ms(1_500))),
+            _ => Some(Fault::Lose),
+        }
+    });
+    let started = starts(&machine.job.clone().at_least(ms(4_500))).await;
+    assert!(started.is_err(), "{started:?}");
+}
+
+/// Its request would be revoked, but could first refuse the machines of the next period.
+#[test(paused)]
+async fn a_machine_that_was_frozen_beyond_its_period_sends_no_request() {
+    let machine = Fleet::on(None, 1).machine();
+    machine.link.on(acquires("job")).times(1).refuse(Refusal::Durability);
+    let mut starting = Box::pin(starts(&machine.job));
+    assert!(tokio::time::timeout(ms(10), &mut starting).await.is_err());
+    sleep(PERIOD).await;
+    assert!(starting.await.is_err());
+    assert_eq!(machine.link.count(&acquires("job")), 1);
 }

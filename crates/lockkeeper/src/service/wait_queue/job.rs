@@ -56,7 +56,8 @@ impl WaitQueue {
         let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
         let mut verdict = None;
         loop {
-            let (ended, begun, sent) = (revocations.ended.get(), revocations.begun.get(), core.now());
+            let (ended, answered, sent) = (revocations.ended.get(), revocations.answered.get(), core.now());
+            let are_released = answered == revocations.begun.get();
             // Like any try, the first one gets the time for a reply, even if the period is shorter.
             let limit = if verdict.is_some() { end } else { Moment::MAX };
             let error = match core.timeout_at(limit, self.acquire_uncounted(request, sent)).await {
@@ -65,13 +66,15 @@ impl WaitQueue {
                 None => break,
             };
             if let Error::Busy { time_left, .. } = error {
-                if revocations.begun.get() == ended {
+                // A refusal without an end may come from the entry of a machine that a lost grant has just refused.
+                let is_certain = time_left.is_some() || verdict.is_none();
+                if is_certain && revocations.begun.get() == ended {
                     return Err(error);
                 }
                 // This call belongs to the period that has refused it, and must not start the next one.
                 end = end.min(time_left.map_or(Moment::MAX, |left| sent.plus(left)));
                 // If time runs out, the refusal counts only if each earlier grant had been released before it.
-                if revocations.answered.get() >= begun {
+                if are_released {
                     verdict = Some(error);
                 } else {
                     verdict.get_or_insert_with(|| self.unanswered_revocation(sent.since(started)));
@@ -84,6 +87,10 @@ impl WaitQueue {
                 break;
             }
             core.sleep_until(again).await;
+            // The process may have been frozen. Its request would then refuse the machines of a later period.
+            if core.now() >= end {
+                break;
+            }
         }
         core.check_open()?;
         let mut error = verdict.unwrap_or_else(|| self.unanswered_revocation(end.since(started)));
