@@ -192,7 +192,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
     Box::pin(async move {
         let (core, target) = (&queue.core, &queue.target);
         core.check_open()?;
-        let patience = Patience::for_silence(core.settings.unreachable_after, core.clock_now());
+        let patience = Patience::until(core.clock_now().plus(core.settings.unreachable_after));
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
             biased;

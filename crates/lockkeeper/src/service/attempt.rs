@@ -102,6 +102,7 @@ impl Request {
                 // After its period, a job would run a second time.
                 if !self.spec.period.is_zero() {
                     patience.last_retry = started.plus(self.spec.period);
+                    patience = patience.at_most(started.plus(self.spec.period.max(patience.span)));
                 }
                 patience
             }
@@ -247,21 +248,8 @@ impl Attempt {
     ) -> AttemptOutcome {
         let name = &self.step.target.name;
         let server = core.server_of(name);
-        let turn = async {
-            match server.free_slot(class) {
-                Some(slot) => Ok(Some(slot)),
-                None => {
-                    let slot = server.slot(class, core.closes());
-                    let slot = core.patiently(name, "answer", patience, slot).await?;
-                    // Slots also become free when requests time out. One more request could then only be abandoned.
-                    core.check_patience(name, "answer", patience, core.clock_now())?;
-                    Ok(slot)
-                }
-            }
-        };
-        let error = match turn.await {
-            Ok(Some(_slot)) => return self.run(core, &server, Lane::Background, patience).await,
-            Ok(None) => StepError::not_sent("the keeper is closed"),
+        let error = match core.turn(&server, name, class, patience).await {
+            Ok(_slot) => return self.run(core, &server, Lane::Background, patience).await,
             Err(error) => error,
         };
         let answered = core.last_answer(&server);

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, SetOnce};
 
-use super::{OnDrop, lock};
+use super::{Core, OnDrop, lock};
+use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::engine::Target;
 
@@ -25,16 +26,24 @@ pub(super) struct InFlightReleases {
     releases: Mutex<BTreeMap<(Name, u64), Arc<ReleaseEvents>>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ReleaseEvents {
+    overdue: Moment,
     awaited: SetOnce<()>,
     ended: SetOnce<()>,
 }
 
 impl InFlightReleases {
     /// Registers a release until the returned value is dropped.
-    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>) -> PendingRelease {
-        let (serial, events) = (self.next_serial.fetch_add(1, Ordering::AcqRel), Arc::default());
+    ///
+    /// Nobody waits for it once it is `overdue`. That is for a release in a future that may never be polled again.
+    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, overdue: Moment) -> PendingRelease {
+        let serial = self.next_serial.fetch_add(1, Ordering::AcqRel);
+        let events = Arc::new(ReleaseEvents {
+            overdue,
+            awaited: SetOnce::new(),
+            ended: SetOnce::new(),
+        });
         lock(&self.releases).insert((target.name.clone(), serial), Arc::clone(&events));
         self.count.fetch_add(1, Ordering::AcqRel);
         PendingRelease {
@@ -49,20 +58,23 @@ impl InFlightReleases {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Waits for the releases of the target's name that are pending now.
-    pub(super) async fn settled(&self, target: &Target) {
-        let before = self.next_serial.load(Ordering::Acquire);
-        // The latest usually ends last. So a caller keeps no list, and is woken seldom.
-        while let Some(release) = self.latest(&target.name, before) {
-            let _ = release.awaited.set(());
-            release.ended.wait().await;
-        }
-    }
-
-    fn latest(&self, name: &Name, before: u64) -> Option<Arc<ReleaseEvents>> {
+    fn latest(&self, name: &Name, before: u64) -> Option<(u64, Arc<ReleaseEvents>)> {
         let releases = lock(&self.releases);
-        let (_, events) = releases.range((name.clone(), 0)..(name.clone(), before)).next_back()?;
-        Some(Arc::clone(events))
+        let ((_, serial), events) = releases.range((name.clone(), 0)..(name.clone(), before)).next_back()?;
+        Some((*serial, Arc::clone(events)))
+    }
+}
+
+impl Core {
+    /// Waits for the releases of the target's name that are pending now.
+    pub(super) async fn releases_settled(&self, target: &Target) {
+        let mut before = self.releases.next_serial.load(Ordering::Acquire);
+        // The latest usually ends last. So a caller keeps no list, and is woken seldom.
+        while let Some((serial, release)) = self.releases.latest(&target.name, before) {
+            let _ = release.awaited.set(());
+            self.timeout_at(release.overdue, release.ended.wait()).await;
+            before = serial;
+        }
     }
 }
 

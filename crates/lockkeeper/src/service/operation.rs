@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use super::Core;
 use super::outage::Patience;
 use super::retry::ask_until;
+use super::traffic::RequestClass;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::{Action, Answer, IDEMPOTENCY_TTL, Lane, Operation, Outcome, StepError, Target, TypedStep};
@@ -18,7 +19,7 @@ use crate::error::Error;
 /// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped,
 /// it is unknown whether the operation ran.
 pub(crate) async fn operate(
-    core: &Core,
+    core: &Arc<Core>,
     target: &Arc<Target>,
     action: Action,
     doing: &'static str,
@@ -29,12 +30,29 @@ pub(crate) async fn operate(
     let last_retry = now.plus(Duration::from_millis(IDEMPOTENCY_TTL / 2));
     let patience = Patience::for_silence(core.settings.unreachable_after, now).at_most(last_retry);
     let operation = Operation::new(target, action, &core.owners.next());
-    let answer = operate_until(core, Lane::Foreground, operation, patience).await;
+    let answer = operate_in_turn(core, operation, patience).await;
     Ok(answer.map_err(|error| error.into_error(doing, target))?.reply)
 }
 
 /// A running operation. It is boxed so that its code is compiled once, not in each crate that awaits it.
 type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, StepError>>;
+
+/// Like [`operate_until`] for a caller's operation, which queues in the client if too many are in flight.
+pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, patience: Patience) -> OperationFuture<'_> {
+    Box::pin(async move {
+        let server = core.server_of(&operation.target.name);
+        if let Some(_slot) = server.free_slot(RequestClass::Operation) {
+            return operate_until(core, Lane::Foreground, operation, patience).await;
+        }
+        let (own, class) = (Arc::clone(core), RequestClass::OperationOverflow);
+        let work = async move {
+            let _slot = own.turn(&server, &operation.target.name, class, patience).await?;
+            let patience = patience.after_answer(own.last_answer(&server));
+            operate_until(&own, Lane::Background, operation, patience).await
+        };
+        core.overflow(work, drop).await?
+    })
+}
 
 /// Sends an operation, and retries transient failures for as long as the `patience` lasts.
 pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, patience: Patience) -> OperationFuture<'_> {

@@ -5,12 +5,15 @@
 //! client. Renewals and heartbeats have none. Each shard has its own limits, so a silent one delays no other.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 use super::outage::{Patience, ServerHealth};
 use super::{Core, OnDrop, lock};
@@ -18,11 +21,11 @@ use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::engine::{Answer, Cause, Engine, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
 
-/// How many attempts or unlocks of one [`RequestClass`] are in flight. That fills several batches or groups.
+/// How many requests of one [`RequestClass`] are in flight. That fills several batches or groups.
 const MAX_CALLS: usize = 128;
 
-/// How many clean-up requests of one [`RequestClass`] are in flight.
-const MAX_CLEAN_UPS: usize = 256;
+/// How many releases are in flight ahead of their class. Few are needed, unless all of a burst is awaited.
+const MAX_AWAITED: usize = 32;
 
 /// With this many revocations waiting for their first reply, a direct attempt waits for one of them to end.
 ///
@@ -46,13 +49,19 @@ pub(super) enum RequestClass {
     AttemptCleanUp,
     /// Releases that are sent again. They must not delay a first one.
     RepeatedCleanUp,
+    /// Releases for which a caller of this keeper waits, and whose own class has no free slot.
+    AwaitedCleanUp,
+    /// Operations in the callers' own futures, such as counting a latch down. Nothing waits for their slots.
+    Operation,
+    /// The operations beyond that limit. They queue on the keeper's thread.
+    OperationOverflow,
 }
 
 /// The traffic to one server or shard. A quorum counts as one server.
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
     /// One for each [`RequestClass`].
-    slots: [Semaphore; 7],
+    slots: [Semaphore; 10],
     /// Apart from `health`, so that an answer takes no lock.
     answered: AtomicMoment,
     health: Mutex<ServerHealth>,
@@ -63,9 +72,10 @@ pub(super) struct ServerTraffic {
 
 impl Default for ServerTraffic {
     fn default() -> Self {
-        let (calls, clean_ups) = (MAX_CALLS, MAX_CLEAN_UPS);
+        let mut limits = [MAX_CALLS; 10];
+        limits[RequestClass::AwaitedCleanUp as usize] = MAX_AWAITED;
         Self {
-            slots: [calls, calls, calls, calls, clean_ups, clean_ups, clean_ups].map(Semaphore::new),
+            slots: limits.map(Semaphore::new),
             answered: AtomicMoment::default(),
             health: Mutex::new(ServerHealth::new()),
             backlog: AtomicUsize::new(0),
@@ -94,6 +104,21 @@ impl ServerTraffic {
             () = instead => None,
             slot = self.slots[class as usize].acquire() => slot.ok(),
         }
+    }
+
+    /// Waits for a slot of this class. Once the release is `awaited`, it may also pass the backlog in a slot for that.
+    pub(super) async fn release_slot(
+        &self,
+        class: RequestClass,
+        awaited: impl Future<Output = ()>,
+    ) -> Option<SemaphorePermit<'_>> {
+        let mut ahead = None;
+        let passes = async {
+            awaited.await;
+            ahead = self.slot(RequestClass::AwaitedCleanUp, pending()).await;
+        };
+        let own = self.slot(class, passes).await;
+        own.or(ahead)
     }
 
     /// Counts a revocation in the backlog, until the returned value is dropped.
@@ -167,6 +192,45 @@ impl Core {
             .outage(&self.settings, own, started, self.clock_now())
     }
 
+    /// Waits for a slot of this class, for as long as the `patience` lasts and the keeper is open.
+    pub(super) async fn turn<'a>(
+        &self,
+        server: &'a ServerTraffic,
+        name: &Name,
+        class: RequestClass,
+        patience: Patience,
+    ) -> Result<SemaphorePermit<'a>, StepError> {
+        if let Some(slot) = server.free_slot(class) {
+            return Ok(slot);
+        }
+        let slot = server.slot(class, self.closes());
+        let slot = self.patiently(name, "answer", patience, slot).await?;
+        // Slots also become free when requests time out. One more request could then only be abandoned.
+        self.check_patience(name, "answer", patience, self.clock_now())?;
+        slot.ok_or_else(|| StepError::not_sent("the keeper is closed"))
+    }
+
+    /// Runs a call of a burst on the keeper's thread, where a caller that is not polled holds up no other.
+    ///
+    /// The work ends when the returned future is dropped. A result that comes just too late goes to `unclaimed`.
+    pub(super) fn overflow<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+        unclaimed: impl FnOnce(T) + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, StepError>> {
+        let (mut caller, result) = oneshot::channel();
+        self.executor.spawn(async move {
+            let output = tokio::select! {
+                biased;
+                () = caller.closed() => return,
+                output = work => output,
+            };
+            caller.send(output).unwrap_or_else(unclaimed);
+        });
+        let cause = || Cause::Unreachable("the keeper's runtime has shut down".to_owned());
+        result.map_err(move |_| StepError::possible(cause())).boxed()
+    }
+
     /// Performs a step once, and records what that shows about the server.
     pub(super) async fn send<S: TypedStep>(
         &self,
@@ -223,13 +287,7 @@ impl Core {
     }
 
     /// Returns the end of the patience, or the error of [`patiently`](Self::patiently) if that is not after `now`.
-    pub(super) fn check_patience(
-        &self,
-        name: &Name,
-        missing: &str,
-        patience: Patience,
-        now: Moment,
-    ) -> Result<Moment, StepError> {
+    fn check_patience(&self, name: &Name, missing: &str, patience: Patience, now: Moment) -> Result<Moment, StepError> {
         let later = patience.after_answer(self.last_answer(&self.server_of(name)));
         if now < later.end() {
             return Ok(later.end());

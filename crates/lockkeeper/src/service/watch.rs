@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
-use super::operation::operate_until;
+use super::operation::operate_in_turn;
 use super::outage::Patience;
 use super::waiting::{confirmation, recheck_after};
 use crate::base::clock::Moment;
-use crate::engine::{Action, Answer, Busy, Lane, Operation, Outcome, Subscription, Target, Topic};
+use crate::engine::{Action, Answer, Busy, Operation, Outcome, Subscription, Target, Topic};
 use crate::error::Error;
 
 /// The wait of one caller for a latch, a barrier or a new leader.
@@ -96,7 +96,7 @@ impl Watch {
         let query = Operation::new(&self.target, action, &core.owners.next());
         let result = tokio::select! {
             biased;
-            result = operate_until(core, Lane::Foreground, query, patience) => result,
+            result = operate_in_turn(core, query, patience) => result,
             () = core.closes() => return Err(Error::Closed),
         };
         result.map_err(|error| {

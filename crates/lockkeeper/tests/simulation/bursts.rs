@@ -203,12 +203,7 @@ async fn callers_that_are_not_polled_block_no_other() {
 #[test(paused)]
 async fn a_try_is_repeated_while_the_server_answers_others() {
     let client = Bed::new(Layout::Redisson).client();
-    let _renewed = client
-        .mutex("other")
-        .lease(Lease::renewed(secs(3)))
-        .lock()
-        .await
-        .unwrap();
+    let _chatty = chatty_hold(&client).await;
     client.link.on(acquires("a")).times(1).black_hole();
     drop(client.mutex("a").try_lock().await.unwrap());
     client.link.on(acquires("b")).black_hole();
@@ -216,4 +211,73 @@ async fn a_try_is_repeated_while_the_server_answers_others() {
     assert!(ended.unwrap_err().is_unreachable());
     // It does not sleep for a retry that would come too late.
     assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
+}
+
+/// A batch job takes the same names in each round, so a caller waits for every one of the releases.
+#[test(paused, model = [(Family::Redis, BURST * 3 / 2)], long = bursts_of(LARGE_BURST))]
+async fn a_burst_of_awaited_releases_delays_no_renewal((family, count): (Family, usize)) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, _] = keepers(&network, family).await;
+    let first_round = join_all(tries(&keeper, "row", count)).await;
+    let unrelated = unrelated_hold(&keeper).await;
+    drop(first_round);
+    let second_round = join_all(tries(&keeper, "row", count));
+    let (tried, ()) = tokio::join!(second_round, stays_held(&unrelated, time_for(count * 2)));
+    let guards = Vec::from_iter(tried.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
+    assert_eq!(guards.len(), count);
+}
+
+#[test(paused, model = bursts_of(BURST * 3 / 2))]
+async fn a_burst_of_operations_delays_no_renewal((family, count): (Family, usize)) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, _] = keepers(&network, family).await;
+    let unrelated = unrelated_hold(&keeper).await;
+    let latches = (0..count).map(|number| keeper.latch(format!("latch{number}")));
+    let calls = Vec::from_iter(latches.map(|latch| spawn(async move { latch.count_down().await.is_ok() })));
+    stays_held(&unrelated, time_for(count * 2)).await;
+    assert!(join_all(calls).await.into_iter().all(Result::unwrap));
+}
+
+/// A hold whose renewals are answered every second, so that the server never counts as silent.
+async fn chatty_hold(keeper: &Keeper) -> MutexGuard {
+    let mutex = keeper.mutex("chatty").lease(Lease::renewed(secs(3)));
+    mutex.lock().await.unwrap()
+}
+
+#[test(paused, model = [false, true])]
+async fn an_unlock_that_is_not_polled_blocks_no_later_caller(waits: bool) {
+    let client = Bed::new(Layout::Redisson).client();
+    let (_chatty, mutex) = (chatty_hold(&client).await, client.mutex("a"));
+    let mut stalled = Box::pin(mutex.lock().await.unwrap().unlock());
+    assert!(poll_immediate(&mut stalled).await.is_none());
+    let (guard, took) = if waits {
+        timed(mutex.lock()).await
+    } else {
+        timed(mutex.try_lock()).await
+    };
+    let limit = if waits { secs(11) } else { secs(3) };
+    assert!(guard.is_ok() && took < limit, "{guard:?}, {took:?}");
+}
+
+#[test(paused)]
+async fn reading_a_leader_ends_although_the_server_answers_others() {
+    let client = Bed::new(Layout::Redisson).client();
+    let _chatty = chatty_hold(&client).await;
+    client.link.on(Matcher::requests().named("seat")).black_hole();
+    let (leader, took) = timed(client.election("seat").leader()).await;
+    assert!(leader.is_err_and(|error| error.is_unreachable()));
+    assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
+}
+
+/// Another machine has run the job, and its period has ended when this keeper's burst has.
+#[test(paused, model = FAMILIES)]
+async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, other] = keepers(&network, family).await;
+    let [late, early] = [&keeper, &other].map(|keeper| keeper.job_lock("job").at_least(ms(2_500)));
+    drop(early.try_start().await.unwrap().unwrap());
+    let _tries = tries(&keeper, "row", BURST);
+    sleep(ms(1)).await;
+    let (started, took) = timed(late.try_start()).await;
+    assert!(started.is_err() && took <= ms(2_500), "{started:?}, {took:?}");
 }

@@ -68,7 +68,7 @@ async fn try_others(
     // The reads must not overtake the releases of this process.
     let released = async {
         for queue in &others {
-            core.releases.settled(&queue.target).await;
+            core.releases_settled(&queue.target).await;
         }
     };
     core.timeout_at(limit.after(response_limit), released).await;

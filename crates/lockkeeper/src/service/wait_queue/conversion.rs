@@ -133,7 +133,7 @@ impl<'a> Conversion<'a> {
         let (core, deadline) = (&self.to.core, self.from.hold.deadline());
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         // An upgrade must not overtake the release of another reader of this process.
-        core.timeout_at(until, core.releases.settled(&self.to.target)).await;
+        core.timeout_at(until, core.releases_settled(&self.to.target)).await;
         let server = core.server_of(&self.to.target.name);
         self.attempt
             .run(core, &server, Lane::Foreground, Patience::until(until))

@@ -3,12 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use tokio::sync::oneshot;
-
 use super::{GuardInner, MISSING_RELEASE, WaitQueue};
 use crate::base::clock::Moment;
-use crate::engine::{Cause, Lane, StepError};
+use crate::engine::Lane;
 use crate::error::Error;
 use crate::service::OnDrop;
 use crate::service::attempt::{Attempt, AttemptOutcome, Budget, Request};
@@ -53,7 +50,7 @@ impl WaitQueue {
             let admitted = async {
                 server.has_room().await;
                 // Earlier releases of this process may be on another connection. Do not overtake them.
-                core.releases.settled(&self.target).await;
+                core.releases_settled(&self.target).await;
             };
             if let Err(error) = core.patiently(name, MISSING_RELEASE, patience, admitted).await
                 && (!waits || core.clock_now() >= deadline)
@@ -69,7 +66,7 @@ impl WaitQueue {
         }
         let outcome = match server.free_slot(RequestClass::Direct) {
             Some(_slot) => attempt.run(core, &server, Lane::Foreground, patience).await,
-            None => self.run_as_overflow(&attempt, patience).await,
+            None => Box::pin(self.run_as_overflow(&attempt, patience)).await,
         };
         let reply = match outcome {
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
@@ -101,33 +98,18 @@ impl WaitQueue {
         self.wait(&queued?, started, deadline).await
     }
 
-    /// Runs an attempt of a burst on the keeper's thread, where a caller that is not polled holds up no other.
-    fn run_as_overflow(
-        self: &Arc<Self>,
-        attempt: &Arc<Attempt>,
-        patience: Patience,
-    ) -> BoxFuture<'static, AttemptOutcome> {
-        let (queue, attempt, (mut caller, outcome)) = (Arc::clone(self), Arc::clone(attempt), oneshot::channel());
-        self.core.executor.spawn(async move {
-            let outcome = tokio::select! {
-                biased;
-                () = caller.closed() => return,
-                outcome = attempt.run_in_turn(&queue.core, RequestClass::Overflow, patience) => outcome,
-            };
-            // The caller has just left, and its own revocation may have found nothing to undo.
-            if let Err(AttemptOutcome::Granted(_)) = caller.send(outcome) {
+    /// Lets an attempt of a burst queue on the keeper's thread.
+    async fn run_as_overflow(self: &Arc<Self>, attempt: &Arc<Attempt>, patience: Patience) -> AttemptOutcome {
+        let (core, queued) = (Arc::clone(&self.core), Arc::clone(attempt));
+        let work = async move { queued.run_in_turn(&core, RequestClass::Overflow, patience).await };
+        let (queue, attempt) = (Arc::clone(self), Arc::clone(attempt));
+        // The caller has just left, and its own revocation may have found nothing to undo.
+        let revoke = move |outcome| {
+            if let AttemptOutcome::Granted(_) = outcome {
                 queue.revoke(&attempt);
             }
-        });
-        Box::pin(async move {
-            outcome.await.unwrap_or_else(|_| {
-                let cause = Cause::Unreachable("the keeper's runtime has shut down".to_owned());
-                AttemptOutcome::Failed(FailureStreak::of(
-                    StepError::possible(cause),
-                    patience.since,
-                    Moment::ZERO,
-                ))
-            })
-        })
+        };
+        let failed = |error| AttemptOutcome::Failed(FailureStreak::of(error, patience.since, Moment::ZERO));
+        self.core.overflow(work, revoke).await.unwrap_or_else(failed)
     }
 }

@@ -116,7 +116,7 @@ impl Dispatcher {
         let hurry_releases = async {
             let (core, target) = (&self.queue.core, &self.queue.target);
             if hold.is_none() && target.spec.has_one_hold() && !core.releases.is_empty() {
-                core.releases.settled(target).await;
+                core.releases_settled(target).await;
             }
             pending::<()>().await;
         };

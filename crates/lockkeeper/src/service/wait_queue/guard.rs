@@ -7,7 +7,7 @@ use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::token::Token;
-use crate::engine::{Lane, Release, Released, Renewed, StepError};
+use crate::engine::{Lane, NO_REPLY_AFTER, Release, Released, Renewed, StepError};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
@@ -145,7 +145,9 @@ impl WaitQueue {
         let (core, server) = (&self.core, self.core.server_of(&self.target.name));
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
-        let in_flight = core.releases.begin(&self.target);
+        // If this future is still polled, its request has ended well before this.
+        let overdue = core.clock_now().plus(core.settings.response_limit + NO_REPLY_AFTER);
+        let in_flight = core.releases.begin(&self.target, overdue);
         let sent = match server.free_slot(RequestClass::Unlock) {
             Some(_slot) => self.release_directly(hold, deadline).await.map_err(Some),
             None => Err(None),

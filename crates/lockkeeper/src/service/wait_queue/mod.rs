@@ -161,7 +161,7 @@ impl WaitQueue {
         if self.update_at(now, |state| state.is_held(now)) {
             return;
         }
-        self.core.releases.settled(&self.target).await;
+        self.core.releases_settled(&self.target).await;
         while let Some(until) = self.update(|state| state.yields_until(self.core.clock_now())) {
             self.core.sleep_until(until).await;
         }

@@ -140,14 +140,15 @@ impl Revocation {
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
         let server = core.server_of(&self.release.target.name);
-        let first = (!self.only_repeats).then(|| (core.releases.begin(&self.release.target), server.add_to_backlog()));
+        let register = || core.releases.begin(&self.release.target, Moment::MAX);
+        let first = (!self.only_repeats).then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
             let mut next = Some(core.clock_now());
             // Direct attempts wait only for the first request, whether or not it is answered.
             if let Some((first, _in_backlog)) = first {
-                let _slot = server.slot(self.class, first.awaited()).await;
+                let _slot = server.release_slot(self.class, first.awaited()).await;
                 next = self.send(&mut backoff).boxed().await;
             }
             while let Some(again) = next.filter(|again| *again < self.expires) {

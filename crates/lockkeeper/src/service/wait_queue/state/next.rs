@@ -157,16 +157,18 @@ impl QueueState {
             self.first_direct = None;
         }
         if self.releasing > 0 {
-            let patience =
-                Patience::for_silence(settings.unreachable_after, self.releasing_since).after_answer(answered);
-            let until = patience.end();
-            if now < until {
-                return Some(DispatcherPause::until(until));
+            let patience = Patience::for_silence(settings.unreachable_after, self.releasing_since);
+            if now < patience.end() {
+                return Some(DispatcherPause::until(patience.end()));
             }
-            let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(patience.since));
-            let error = StepError::none(cause).into_error("waiting", &self.target);
-            self.fail_unlimited(&error, patience.since, settings, now);
-            return Some(DispatcherPause::until(next_check));
+            // While the server answers others, the waiters proceed. The future of an unlock may no longer be polled.
+            let patience = patience.after_answer(answered);
+            if now >= patience.end() {
+                let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(patience.since));
+                let error = StepError::none(cause).into_error("waiting", &self.target);
+                self.fail_unlimited(&error, patience.since, settings, now);
+                return Some(DispatcherPause::until(next_check));
+            }
         }
         let until = self.yields_until(now)?;
         let seen = self.dispatcher.live_channel().map(|channel| channel.seen(false));
