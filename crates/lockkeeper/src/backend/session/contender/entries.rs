@@ -72,10 +72,7 @@ impl Contender {
             must_be_durable,
             ..NameChange::for_owner(&self.step.target.name, &self.step.owner)
         };
-        let (_, snapshot) = self.commit_in_session(&read).await?;
-        // Each new holder reads once. In a burst, later acquires wait behind those reads.
-        self.engine.note_reply();
-        Ok(snapshot)
+        Ok(self.commit_in_session(&read).await?.1)
     }
 
     /// Commits a change, and disowns the entries that the owner id still has in a lost session.

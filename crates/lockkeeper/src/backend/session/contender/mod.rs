@@ -295,6 +295,9 @@ impl Contender {
     /// Returns whether the entries of a hold still exist, and watches them from then on.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
         let mut snapshot = self.read(false).await?;
+        // Each new holder reads once, and in a burst later acquires wait behind those reads. The read after a failed
+        // write must not count like this, or a store that cannot commit would seem busy for ever.
+        self.engine.note_reply();
         if self.own_entries(&snapshot).len() < self.entries.len() {
             // A deposed primary still answers reads, and lacks the newest entries.
             snapshot = self.read(true).await?;
