@@ -214,10 +214,10 @@ async fn a_try_is_repeated_while_the_server_answers_others() {
 }
 
 /// A batch job takes the same names in each round, so a caller waits for every one of the releases.
-#[test(paused, model = [BURST * 3 / 2], long = [LARGE_BURST])]
-async fn a_burst_of_awaited_releases_on_redis_delays_no_renewal(count: usize) {
+#[test(paused, model = [(Family::Redis, BURST * 3 / 2)], long = bursts_of(LARGE_BURST))]
+async fn a_burst_of_awaited_releases_delays_no_renewal((family, count): (Family, usize)) {
     let (_seeded, network) = (seed(1), Network::new());
-    let [keeper, _] = keepers(&network, Family::Redis).await;
+    let [keeper, _] = keepers(&network, family).await;
     let first_round = join_all(tries(&keeper, "row", count)).await;
     let unrelated = unrelated_hold(&keeper).await;
     drop(first_round);

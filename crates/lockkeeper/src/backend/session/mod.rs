@@ -41,11 +41,11 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
-use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
+use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
 use self::store::{Ensemble, NameChange, Session, SessionFuture};
@@ -92,6 +92,7 @@ pub(crate) struct SessionEngine {
     /// For [`Engine::last_reply`], in nanoseconds. Heartbeats do not count, because they store nothing under a name.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
+    holder_checks: Semaphore,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
     /// The waiters by owner id. A contender wakes its waiter, whose next request gets the grant at once.
@@ -126,6 +127,7 @@ impl SessionEngine {
             has_stored: AtomicBool::new(false),
             last_reply: AtomicU64::new(0),
             contenders: Mutex::default(),
+            holder_checks: Semaphore::new(MAX_HOLDER_CHECKS),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),

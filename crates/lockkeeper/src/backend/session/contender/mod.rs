@@ -30,6 +30,9 @@ const RESULT_TTL: Duration = Duration::from_millis(100);
 /// How long a hold stays without a watch after its grant, or after a failure. Most holds end sooner, and save a read.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
+/// How many holders of one keeper start their watch at a time. A burst of them would otherwise delay the heartbeat.
+pub(super) const MAX_HOLDER_CHECKS: usize = 16;
+
 /// The pause before a failed watch is reported, so that watches which always fail become polling.
 pub(super) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -132,6 +135,10 @@ impl Contender {
                 };
                 watch.await
             };
+            let check_slot = async {
+                sleep(until_check).await;
+                engine.holder_checks.acquire().await
+            };
             tokio::select! {
                 biased;
                 Some(step) = steps.recv() => self.perform(step).await,
@@ -142,7 +149,7 @@ impl Contender {
                         self.expires = self.engine.now().plus(backoff.next());
                     }
                 }
-                () = sleep(until_check), if is_unwatched => {
+                _slot = check_slot, if is_unwatched => {
                     drop(self.check_entries().await);
                     self.next_check = self.engine.now().plus(WATCH_DELAY);
                 }
@@ -284,7 +291,8 @@ impl Contender {
     }
 
     async fn renew(&mut self, lease: Duration, lane: Lane) -> Result<Renewed, StepError> {
-        let is_watched = self.watch.is_some() && lane == Lane::Background;
+        // A holder whose check is due waits for a slot. Its renewal must not bypass that limit.
+        let is_watched = lane == Lane::Background && (self.watch.is_some() || self.next_check <= self.engine.now());
         if !matches!(self.standing, Standing::Holding(_)) || !(is_watched || self.check_entries().await?) {
             return Ok(Renewed::Gone);
         }
