@@ -205,6 +205,17 @@ async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) 
 }
 
 async fn a_proof_counts_from_a_request(subject: &Subject, session: &dyn Session) {
+    // The relay may catch the reply to a ping instead, before the heartbeat is sent. Such a trial shows nothing, while
+    // a proof that counts from a reply fails every trial.
+    for _ in 0..10 {
+        if proof_precedes_held_reply(subject, session).await {
+            return;
+        }
+    }
+    panic!("the proof counts from a reply");
+}
+
+async fn proof_precedes_held_reply(subject: &Subject, session: &dyn Session) -> bool {
     session.heartbeat().await.unwrap();
     // One heartbeat may prove only the one before it, so two are needed to move the proof past this moment.
     let between = subject.now();
@@ -220,11 +231,7 @@ async fn a_proof_counts_from_a_request(subject: &Subject, session: &dyn Session)
     }
     let since = session.proof().since();
     assert!(since >= between, "heartbeats prove nothing");
-    let proven = caught[usize::from(!subject.proves_previous_heartbeat())];
-    assert!(
-        since <= proven,
-        "the proof counts from a reply: {since:?} is after {proven:?}"
-    );
+    since <= caught[usize::from(!subject.proves_previous_heartbeat())]
 }
 
 async fn settling_ends_unanswered_commits(subject: &Subject) {
