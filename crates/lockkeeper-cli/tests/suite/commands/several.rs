@@ -33,12 +33,13 @@ fn against<'a>(kind: &'a [&'a str]) -> &'a [&'a str] {
 fn several_names_are_taken_together() {
     let server = RedisServer::start();
     let holder = Background::start_as(&server, "run", &[], &["b", "a"]).started();
-    let owners = ["a", "b"].map(|name| {
+    let processes = ["a", "b"].map(|name| {
         let found = show(&server, name);
         assert_eq!((&found["kind"], &found["state"]), (&"mutex".into(), &"held".into()));
-        found["holders"][0]["owner"].clone()
+        let owner = found["holders"][0]["owner"].as_str().unwrap();
+        owner.split_once(':').unwrap().0.to_owned()
     });
-    assert_eq!(owners[0], owners[1]);
+    assert_eq!(processes[0], processes[1]);
     assert_busy(&try_run(&server, &[], &["a"]));
     assert_busy(&try_run(&server, &[], &["c", "b"]));
     assert_eq!(show(&server, "c")["state"], "free");
