@@ -23,6 +23,7 @@ mod loading;
 mod naming;
 pub(crate) mod optimistic;
 mod pool;
+mod probe_schedule;
 pub(crate) mod process;
 mod reconnecting;
 mod refusal;

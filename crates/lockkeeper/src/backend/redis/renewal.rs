@@ -22,13 +22,13 @@ type RenewalResults = Vec<Result<Renewed, StepError>>;
 
 /// Renews all entries. The batches are sent concurrently and fail independently.
 pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
-    let grouping = Grouping::of(connection);
-    let batches = batches(entries, grouping);
+    let scope = BatchScope::of(connection);
+    let batches = batches(entries, scope);
     let send = async |batch: &Vec<usize>| {
         let holds = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
         let answer = renew_batch(connection, &holds, until).await;
         let is_doubtful = |place: &usize| match &answer {
-            _ if grouping != Grouping::Together => false,
+            _ if scope != BatchScope::Together => false,
             Ok(answer) => {
                 answer.reply[*place] == Ok(Renewed::Gone) && holds[*place].target.key() != holds[0].target.key()
             }
@@ -65,7 +65,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
 
 /// Which names share a script.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Grouping {
+enum BatchScope {
     /// Nothing has shown that there are several servers.
     Together,
     BySlot,
@@ -73,7 +73,7 @@ enum Grouping {
     ByName,
 }
 
-impl Grouping {
+impl BatchScope {
     fn of(connection: &Connection) -> Self {
         if connection.checks_slots() {
             Self::BySlot
@@ -86,12 +86,12 @@ impl Grouping {
 }
 
 /// Entries of one group can share a batch if they have the same script, mode, lease and longest lease.
-fn batch_key(entry: &Renew, grouping: Grouping) -> impl Ord {
+fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
     let (spec, key) = (entry.target.spec, entry.target.key());
-    let group = match grouping {
-        Grouping::Together => (0, ""),
-        Grouping::BySlot => (slot_of(key), ""),
-        Grouping::ByName => (0, key),
+    let group = match scope {
+        BatchScope::Together => (0, ""),
+        BatchScope::BySlot => (slot_of(key), ""),
+        BatchScope::ByName => (0, key),
     };
     let script = calls_of(spec).renewal(spec);
     let leases = (entry.lease, entry.longest.max(entry.lease));
@@ -99,8 +99,8 @@ fn batch_key(entry: &Renew, grouping: Grouping) -> impl Ord {
 }
 
 /// Splits the indices of the entries into batches.
-fn batches(entries: &[Renew], grouping: Grouping) -> Vec<Vec<usize>> {
-    let key = |index: &usize| batch_key(&entries[*index], grouping);
+fn batches(entries: &[Renew], scope: BatchScope) -> Vec<Vec<usize>> {
+    let key = |index: &usize| batch_key(&entries[*index], scope);
     let mut indices = Vec::from_iter(0..entries.len());
     indices.sort_by_cached_key(key);
     let alike = indices.chunk_by(|one, next| key(one) == key(next));

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use super::config::RedisConfig;
-use super::connection::sharding::ShardingState;
 use super::endpoint::Endpoint;
+use super::probe_schedule::ShardingState;
 use super::sentinel::Sentinels;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};

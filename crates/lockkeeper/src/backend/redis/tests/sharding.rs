@@ -6,9 +6,13 @@ use lockkeeper_testkit::{ManagedRedis, Restriction, wait_until};
 
 use super::*;
 use crate::backend::redis::connection::Connection;
-use crate::backend::redis::connection::sharding::{ROUTES, Sharding};
+use crate::backend::redis::connection::sharding::Sharding;
+use crate::backend::redis::probe_schedule::ROUTES;
 use crate::engine::Cause;
 use crate::error::Refusal;
+
+/// Longer than a probe's own time limit.
+const PROBE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// An engine with the default settings.
 struct Client {
@@ -61,7 +65,10 @@ impl Client {
 
     async fn verdict(&self) -> bool {
         let state = &self.engine.server.sharding;
-        wait_until("the end of the probe", 2 * PATIENCE, async || state.verdict().is_some()).await;
+        wait_until("the end of the probe", PROBE_PATIENCE, async || {
+            state.verdict().is_some()
+        })
+        .await;
         state.verdict().unwrap()
     }
 
