@@ -50,9 +50,8 @@ to lockkeeper are forwarded to that group. COMMAND gets these environment variab
 Both times are taken when COMMAND starts. Later renewals extend the deadline.
 
 With several NAMEs, the variables are numbered: LOCKKEEPER_NAME_1, LOCKKEEPER_TOKEN_1, LOCKKEEPER_OWNER_1, \
-LOCKKEEPER_NAME_2 and so on. Either COMMAND runs with all the locks, or it does not run and none stays held. While one \
-lock is busy, lockkeeper keeps the others for two seconds at most, so the order of the NAMEs does not matter. If \
-several locks always have a queue, it may wait for ever; set --wait. If one lock is lost, all count as lost.
+LOCKKEEPER_NAME_2 and so on. Either COMMAND runs with all the locks, or it does not run and none stays held. Busy locks \
+are waited for in one fixed order, so the order of the NAMEs does not matter. If one lock is lost, all count as lost.
 
 With --any, lockkeeper acquires only one of the NAMEs, whichever is free, and LOCKKEEPER_NAME says which.
 

@@ -207,12 +207,13 @@ async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) 
 async fn a_proof_counts_from_a_request(subject: &Subject, session: &dyn Session) {
     // The relay may catch the reply to a ping instead, before the heartbeat is sent. Such a trial shows nothing, while
     // a proof that counts from a reply fails every trial.
-    for _ in 0..10 {
+    const TRIALS: usize = 10;
+    for _ in 0..TRIALS {
         if proof_precedes_held_reply(subject, session).await {
             return;
         }
     }
-    panic!("the proof counts from a reply");
+    panic!("the proof counts from a reply in each of {TRIALS} trials");
 }
 
 async fn proof_precedes_held_reply(subject: &Subject, session: &dyn Session) -> bool {
