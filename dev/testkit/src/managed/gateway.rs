@@ -127,8 +127,8 @@ impl Router {
         let mut hashes = self.hashes.lock().expect("no panic under this lock");
         let source = match command {
             "TIME" => return *words = vec!["EVAL".into(), format!("return {INTEGER_TIME}").into(), "0".into()],
-            "EVALSHA" => return words[1] = hashes.get(&words[1]).unwrap_or(&words[1]).clone(),
-            "EVAL" => &mut words[1],
+            "EVALSHA" if words.len() > 1 => return words[1] = hashes.get(&words[1]).unwrap_or(&words[1]).clone(),
+            "EVAL" if words.len() > 1 => &mut words[1],
             "SCRIPT" if words.len() == 3 => &mut words[2],
             _ => return,
         };
