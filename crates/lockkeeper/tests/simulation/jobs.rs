@@ -259,6 +259,19 @@ async fn a_refusal_by_the_own_lost_grant_is_not_taken_for_a_run() {
     assert!(started.is_err(), "{started:?}");
 }
 
+/// The period ends before a second try, and the revocation of the cancelled call was merely on its way.
+#[test(paused, model = STORES)]
+async fn a_short_period_after_a_cancelled_call_is_no_outage(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let [running, late] = [(); 2].map(|()| fleet.machine());
+    let _run = running.job.try_start().await.unwrap().unwrap();
+    let job = late.job.clone().at_least(ms(20));
+    assert_eq!(starts(&job).await, Ok(false));
+    late.link.set_latency(ms(2));
+    tokio::time::timeout(ms(1), starts(&job)).await.unwrap_err();
+    assert_eq!(starts(&job).await, Ok(false));
+}
+
 /// Its request would be revoked, but could first refuse the machines of the next period.
 #[test(paused)]
 async fn a_machine_that_was_frozen_beyond_its_period_sends_no_request() {

@@ -54,7 +54,8 @@ impl WaitQueue {
         let (core, revocations) = (&self.core, &self.revocations);
         let mut end = started.plus(core.settings.unreachable_after.min(request.spec.period));
         let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
-        let mut verdict = None;
+        // A refusal is unproven if an earlier grant of this keeper may have caused it.
+        let (mut verdict, mut is_unproven) = (None, false);
         loop {
             let (ended, answered, sent) = (revocations.ended.get(), revocations.answered.get(), core.now());
             let are_released = answered == revocations.begun.get();
@@ -74,13 +75,11 @@ impl WaitQueue {
                 // This call belongs to the period that has refused it, and must not start the next one.
                 end = end.min(time_left.map_or(Moment::MAX, |left| sent.plus(left)));
                 // If time runs out, the refusal counts only if each earlier grant had been released before it.
-                if are_released {
-                    verdict = Some(error);
-                } else {
-                    verdict.get_or_insert_with(|| self.unanswered_revocation(sent.since(started)));
+                if are_released || verdict.is_none() {
+                    (verdict, is_unproven) = (Some(error), !are_released);
                 }
             } else {
-                verdict = Some(error);
+                (verdict, is_unproven) = (Some(error), false);
             }
             let again = core.clock_now().plus(backoff.next());
             if again >= end {
@@ -93,7 +92,10 @@ impl WaitQueue {
             }
         }
         core.check_open()?;
-        let mut error = verdict.unwrap_or_else(|| self.unanswered_revocation(end.since(started)));
+        // A period may end before a healthy server could answer the release. That is no outage.
+        let waited = core.clock_now().since(started);
+        let verdict = verdict.filter(|_| !is_unproven || waited < core.settings.response_limit);
+        let mut error = verdict.unwrap_or_else(|| self.unanswered_revocation(waited));
         if let Error::Unreachable { effect, .. } | Error::Refused { effect, .. } = &mut error
             && revocations.ended.get() < revocations.begun.get()
         {
