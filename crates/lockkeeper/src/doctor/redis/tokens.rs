@@ -71,5 +71,6 @@ async fn clock_keys(connection: &AdminConnection, sharding: Sharding) -> Vec<Str
 
 fn score(reply: &Value) -> Option<u64> {
     let score: f64 = redis::from_redis_value_ref(reply.as_sequence()?.first()?).ok()?;
-    Some(score as u64)
+    // A mark is a whole number of microseconds. Any other score is none.
+    score.to_string().parse().ok()
 }

@@ -175,7 +175,7 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     relay.hold_requests();
     tokio::select! {
         results = try_lock_all(&keeper, &names) => panic!("{results:?}"),
-        () = wait_until("the requests", PATIENCE, async || relay.held_bytes() > SENDERS as usize * 200) => {}
+        () = wait_until("the requests", PATIENCE, async || relay.held_bytes() as u64 > SENDERS * 200) => {}
     }
     relay.strand();
     let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
