@@ -252,8 +252,16 @@ async fn a_forbidden_channel_is_not_taken_for_a_missing_command() {
 )]
 async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
     let is_sharded = matches!(restriction, Restriction::ChecksSlots | Restriction::RoutesByFirstKey);
+    let withholds_commands = matches!(restriction, Restriction::Renamed(_) | Restriction::Forbidden(_));
     let redis = ManagedRedis::start(restriction).await;
-    let report = diagnose(redis.url()).await;
+    let mut report = diagnose(redis.url()).await;
+    if withholds_commands {
+        // Of those commands, scripts use only the one that a remote hand-off needs.
+        let place = report.findings.iter().position(|found| found.id == "missing-commands");
+        let missing = report.findings.remove(place.unwrap());
+        assert_eq!(missing.found, "this user lacks +pubsub|numsub");
+        assert_eq!(missing.severity, Severity::Warning);
+    }
     assert_healthy(&report);
     assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
     assert!(report.worst() < Some(Severity::Serious), "{report:#?}");

@@ -151,6 +151,8 @@ fn key_ttls_follow_their_holds(bed: &Bed) {
                     held.insert(key, false);
                 }
                 "PEXPIREAT" | "PEXPIRE" => assert_eq!(held.get(&key), Some(&true), "{command:?} without a hold"),
+                // The clock key names a lock that has reserved tokens for local hand-offs.
+                "ZADD" if command[1].starts_with("lockkeeper_clock:") => {}
                 other => panic!("{other} on a lock"),
             }
         }
