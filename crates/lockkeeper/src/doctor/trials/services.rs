@@ -10,7 +10,7 @@ use super::objects::{EXTENSION, LATCH, SEMAPHORE};
 use crate::base::lease::Lease;
 use crate::doctor::report::{Trial, Verdict};
 use crate::engine::Topic;
-use crate::error::Error;
+use crate::error::{Error, Refusal};
 use crate::object::MutexGuard;
 use crate::service::hold::HoldState;
 
@@ -166,7 +166,14 @@ pub(super) async fn clean_up(
         errors.extend(first.semaphore(plan.name(SEMAPHORE)).remove().await.err());
     }
     if has_stored(LATCH) {
-        errors.extend(first.latch(plan.name(LATCH)).remove().await.err());
+        match first.latch(plan.name(LATCH)).remove().await {
+            // A cluster refuses a latch whose name has a hash tag, so the trial has stored nothing.
+            Err(Error::Refused {
+                refusal: Refusal::CrossSlot,
+                ..
+            }) => {}
+            removed => errors.extend(removed.err()),
+        }
     }
     let closed = join(
         first.close_within(plan.call_limit()),
