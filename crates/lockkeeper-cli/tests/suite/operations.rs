@@ -77,10 +77,10 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
 
     let url = format!("{url}?quarantine=1ms");
     servers[2].kill();
-    // The trials have a lease of six seconds, for which a new node does not count.
+    // The trials have the default lease of 30 seconds, for which a new node does not count.
     let uptime = async |server: &RedisServer| server.info_field("server", "uptime_in_seconds").await.parse::<u64>();
-    let has_aged = async || uptime(&servers[1]).await.unwrap() > 6;
-    let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_secs(20), has_aged);
+    let has_aged = async || uptime(&servers[1]).await.unwrap() > 31;
+    let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_secs(60), has_aged);
     tokio::runtime::Runtime::new().unwrap().block_on(aged);
     let output = run(&url, &["doctor"]);
     assert_eq!(code(&output), 80, "{output:?}");
