@@ -10,7 +10,7 @@
 use super::record::{PRIORITY_TTL, Priority, TURN_US, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::Store;
-use crate::engine::{Acquire, Busy, Starving};
+use crate::engine::{Acquire, Busy, FAIR_MUTEX, Starving};
 
 /// How often the process with the priority retries, which renews it, in milliseconds.
 const PRIORITY_POLL_INTERVAL: u64 = 1_000;
@@ -28,6 +28,8 @@ enum PriorityRole {
 
 fn role_of(step: &Acquire) -> PriorityRole {
     match step.starving {
+        // The fair mutex has its own queue, and its script knows no priority.
+        _ if step.target.spec == &FAIR_MUTEX => PriorityRole::Outside,
         _ if step.queue_entry().is_some() => PriorityRole::Waiting,
         Some(starving) => PriorityRole::Starving(starving),
         None if step.yields => PriorityRole::Waiting,

@@ -89,7 +89,10 @@ fn both_engines_answer_alike(steps: u64) {
         thread::scope(|scope| {
             let start = |number| scope.spawn(move || run(round * WALKS + number));
             let walks: Vec<_> = (0..WALKS).map(start).collect();
-            walks.into_iter().for_each(|walk| tally.add(walk.join().unwrap()));
+            // A disagreement's message has its seed, and must reach the runner.
+            for walk in walks {
+                tally.add(walk.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            }
         });
         if tally.too_rare(steps).is_empty() {
             break;
