@@ -95,8 +95,8 @@ pub struct Holder {
     pub process: Option<Process>,
     /// The time since the grant, by the server's clock.
     ///
-    /// It is derived from the fencing token, so it is `None` for readers, permits and the holders of other libraries.
-    /// It is also `None` on the stores with sessions, whose tokens are not the times of grants.
+    /// It is `None` for readers, for the holders of other libraries, and on etcd and ZooKeeper. Redis derives it from
+    /// the fencing token, so there it is also `None` for permits.
     pub held_for: Option<Duration>,
 }
 

@@ -15,8 +15,21 @@
 
 use crate::error::Error;
 
-/// The schema that a keeper uses unless its URL has `?schema=`.
+/// The schema that a keeper uses unless its URL has `?lockkeeper-schema=`.
 pub const DEFAULT_SCHEMA: &str = "lockkeeper";
+
+/// The SQL that leads to each version of the schema, from 1 on. A released migration never changes.
+///
+/// A migration may add columns and routines, and mend the bodies of routines. Clients of older versions keep running
+/// meanwhile. To retire those, a later migration drops their procedures and their function `version_N`.
+pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
+    include_str!("v1/tables.sql"),
+    include_str!("v1/fence.sql"),
+    include_str!("v1/queues.sql"),
+    include_str!("v1/changes.sql"),
+    include_str!("v1/steps.sql"),
+    include_str!("v1/procedures.sql"),
+]];
 
 /// The statement to run first in a transaction, with the lock's name (`text`) and its token (`bigint`).
 ///
@@ -41,10 +54,11 @@ pub fn is_stale(sqlstate: &str) -> bool {
     sqlstate == "LK001"
 }
 
-/// Returns one SQL statement that creates Lockkeeper's tables and functions in the schema `name`.
+/// Returns one SQL statement that creates or upgrades Lockkeeper's tables and functions in the schema `name`.
 ///
-/// It changes nothing if they exist, and several processes may run it at once. A keeper on PostgreSQL runs it by itself.
-/// So you need it only for a role that may not create a schema, or to fence locks that are on another store.
+/// It changes nothing if they are current, and several processes may run it at once. A keeper on PostgreSQL runs it
+/// before it first stores something. So you need it only for a role that may not create a schema, for a database with
+/// logical replication, or to fence locks that are on another store.
 ///
 /// # Errors
 ///
@@ -56,38 +70,36 @@ pub fn is_stale(sqlstate: &str) -> bool {
 /// # Ok::<(), lockkeeper::Error>(())
 /// ```
 pub fn schema(name: &str) -> Result<String, Error> {
-    let quoted = identifier(name)?;
-    let (tables, queues, steps) = (
-        include_str!("tables.sql"),
-        include_str!("queues.sql"),
-        include_str!("steps.sql"),
-    );
-    let objects = [tables, queues, steps].join("\n");
-    let (objects, grants) = (
-        objects.replace("lockkeeper.", &format!("{quoted}.")),
-        grants(&quoted, "app"),
-    );
-    Ok(format!(
-        "-- Lockkeeper's schema. If the application has another role than the one that runs this, it also needs:
--- {grants}
-DO $install$ BEGIN
-PERFORM pg_advisory_xact_lock(hashtextextended('lockkeeper: installing {name}', 0));
-IF EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-    WHERE n.nspname = '{name}' AND p.proname = 'version' AND p.pronargs = 0) THEN
-    RETURN;
-END IF;
-IF EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = '{name}') THEN
-    RAISE duplicate_table USING MESSAGE = 'the schema {name} has the tables of another application';
-END IF;
--- IF NOT EXISTS would need the right to create a schema even if it exists.
-IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '{name}') THEN
-    CREATE SCHEMA {quoted};
-END IF;
+    script(name, &MIGRATIONS)
+}
 
-{objects}
-END $install$;
-"
-    ))
+/// The statement that runs those of the migrations that a schema lacks.
+pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error> {
+    let quoted = identifier(name)?;
+    let migration = |(files, version): (&&[&str], usize)| {
+        let objects = files.join("\n").replace("lockkeeper.", &format!("{quoted}."));
+        format!(
+            "\nIF installed < {version} THEN\n\n{objects}\n-- Clients of version {version} use the schema while this \
+             exists.\nCREATE FUNCTION {quoted}.version_{version}() RETURNS integer LANGUAGE sql RETURN {version};\n\
+             END IF;\n"
+        )
+    };
+    Ok(include_str!("install.sql")
+        .replace("{grants}", &grants(&quoted, "app"))
+        .replace("{owner_grants}", &grants(&quoted, "pg_database_owner"))
+        .replace("{survey}", &survey(name))
+        .replace("{version}", &migrations.len().to_string())
+        .replace("{quoted}", &quoted)
+        .replace("{name}", name)
+        .replace(
+            "{migrations}",
+            &String::from_iter(migrations.iter().zip(1..).map(migration)),
+        ))
+}
+
+/// The query for the versions of the schema with this valid name, and for whether the current role may trust it.
+pub(crate) fn survey(name: &str) -> String {
+    include_str!("survey.sql").replace("{name}", name)
 }
 
 /// Checks the name of a schema, and quotes it in case it is a keyword.

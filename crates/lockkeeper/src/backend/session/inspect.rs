@@ -99,6 +99,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
             found.holders.push(Holder {
                 writes: entry.role == Role::Writer,
                 session: entry.session.clone(),
+                held_for: entry.held_for,
                 address: foreign_text.and_then(|text| text.parse().ok()),
                 ..entry.to_holder()
             });

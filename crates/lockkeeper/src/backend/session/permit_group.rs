@@ -1,6 +1,6 @@
 //! The [group](super::grouping) of one keeper's concurrent requests for the permits of a semaphore.
 //!
-//! Each snapshot lists all permits, and callers that saw the same free permits would all add their own. So a keeper has
+//! Each snapshot counts all permits, and callers that saw the same free permits would all add their own. So a keeper has
 //! one such transaction in flight for each name. The changes that arrive meanwhile share the next one, and its snapshot.
 
 use std::slice::from_ref;
@@ -15,6 +15,7 @@ use super::snapshot::Snapshot;
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session, SessionFuture};
 use super::{SessionEngine, reply_of};
 use crate::base::name::Name;
+use crate::base::owner::Owner;
 use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
@@ -36,6 +37,8 @@ pub(super) struct PendingChange {
 struct MergedTransaction {
     session: Arc<dyn Session>,
     change: NameChange,
+    /// The ids of the callers' permits, one after the other as in an owner id.
+    ids: String,
     /// Each caller, with whether the transaction writes for it.
     callers: Vec<(ReplySender<MergedReply>, bool)>,
 }
@@ -87,6 +90,7 @@ impl SessionEngine {
                 may_lag: true,
                 ..NameChange::of(name)
             },
+            ids: String::new(),
             callers: Vec::new(),
         };
         Some(queue.fill(transaction))
@@ -115,6 +119,7 @@ impl Group for MergedTransaction {
             0 => !change.remove.is_empty(),
             added => merged.add.len() + added <= free,
         };
+        self.ids.extend(change.excerpt_for.iter().map(Owner::as_str));
         merged.may_lag &= change.may_lag;
         if is_included {
             merged.if_record = merged.if_record.or(change.if_record);
@@ -129,9 +134,11 @@ impl MergedTransaction {
     async fn send(self) {
         let Self {
             session,
-            change,
+            mut change,
+            ids,
             callers,
         } = self;
+        change.excerpt_for = Some(Owner::from_text(&ids));
         // A removal by itself need not read all the other permits.
         let result: Result<MergedReply, _> = if callers.len() == 1 && change.add.is_empty() && writes(&change) > 0 {
             let removed = session.remove(&change.remove).await;

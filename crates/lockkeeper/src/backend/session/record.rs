@@ -107,7 +107,7 @@ pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Resu
         let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();
-        change.record = change.remove.is_empty().then_some(None);
+        change.record = (change.remove.is_empty() && snapshot.older_permits == 0).then_some(None);
         snapshot = session.commit_one(change).await?;
     }
     Ok(snapshot)

@@ -1,8 +1,8 @@
 //! Removes released entries that a restored backup has brought back.
 //!
 //! The session may have outlived the restore, and such an entry would then block its name for as long as the keeper
-//! runs. No reply reliably reveals a restore, so the keeper regularly compares the session's entries with its tasks. A
-//! task starts before the first request for an entry, and ends only after that entry's removal.
+//! runs. So the keeper compares the session's entries with its tasks: after a restore if the store reveals one, and
+//! otherwise regularly. A task starts before the first request for an entry, and ends only after that entry's removal.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,18 +25,24 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 impl SessionEngine {
     /// Runs until the session has ended.
     pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>, session_timeout: Duration) {
+        let mut undone = 0;
         loop {
             sleep(MAX_CHECK_INTERVAL.min(session_timeout / CHECKS_PER_TIMEOUT)).await;
             let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
                 return;
             };
-            if let Err(error) = self.remove_revived(&*session).await {
+            if let Err(error) = self.remove_revived(&*session, &mut undone).await {
                 tracing::debug!(?error, "cannot check the entries of the session");
             }
         }
     }
 
-    async fn remove_revived(&self, session: &dyn Session) -> Result<(), StepError> {
+    /// `undone` is the value of [`Session::restores`] at the last complete check.
+    async fn remove_revived(&self, session: &dyn Session, undone: &mut u64) -> Result<(), StepError> {
+        let restores = session.restores().await?;
+        if restores == Some(*undone) {
+            return Ok(());
+        }
         // Usually these were released after the list was made. No key is used twice, so removing them is harmless.
         let entries = self.without_task(session.entries().await?);
         if !entries.is_empty()
@@ -44,6 +50,7 @@ impl SessionEngine {
         {
             tracing::warn!(count, "removed released entries that had reappeared");
         }
+        *undone = restores.unwrap_or(0);
         Ok(())
     }
 

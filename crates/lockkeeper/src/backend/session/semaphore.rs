@@ -47,6 +47,7 @@ impl Contender {
         change.may_lag = will_wait || self.step.yields;
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
+            change.excerpt_for = Some(self.step.owner.clone());
             let (is_applied, snapshots) = self.commit_for_permits(&change, free).await?;
             must_declare &= !(is_applied && change.record.is_some());
             let (snapshot, may_be_stale) = (&snapshots[0], change.may_lag);
@@ -76,6 +77,7 @@ impl Contender {
                 None if will_wait || self.step.yields => signed(permits.count() + missing).saturating_add(wanted_ahead),
                 _ => signed(permits.count() + missing),
             };
+            let needed = needed.saturating_add(signed(snapshot.older_permits));
 
             if needed <= total && missing == 0 {
                 return Ok(Standing::Holding(TokenBlock::NONE));

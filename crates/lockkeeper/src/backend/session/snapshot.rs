@@ -18,6 +18,8 @@ pub(crate) struct Snapshot {
     pub(crate) revision: u64,
     /// Ordered by position.
     pub(crate) entries: Vec<Entry>,
+    /// The permits that an excerpt leaves out. They are all older than the permits of its owner id.
+    pub(crate) older_permits: usize,
     pub(crate) record: Option<ObjectRecord>,
 }
 
@@ -52,6 +54,8 @@ pub(crate) struct Entry {
     pub(crate) session: Option<String>,
     /// The time until the entry expires. It is always known for a cooldown, and zero only if that has surely ended.
     pub(crate) time_left: Option<Duration>,
+    /// The time since the grant, if the entry holds the name. Only an inspection on PostgreSQL reports it.
+    pub(crate) held_for: Option<Duration>,
 }
 
 /// Consecutive fencing tokens that belong to one grant. Each local hand-off takes the next.
@@ -177,7 +181,7 @@ impl Snapshot {
         self.entries.iter().find(is_own)
     }
 
-    pub(super) fn with_role(&self, role: Role) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn with_role(&self, role: Role) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(move |entry| entry.role == role)
     }
 
@@ -228,9 +232,12 @@ pub(super) fn malformed() -> StepError {
 /// The entries of a queue that decide whether `owner` holds the lock, and which entry it waits for.
 ///
 /// They are its own entries and the cooldowns. Of the readers, and of the rest, they are the first two and the last
-/// ahead of its own.
+/// ahead of its own. A semaphore needs all of its entries.
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), owner: &Owner) -> Vec<&'a Entry> {
+    if entries.clone().any(|entry| entry.role.kind() == ObjectKind::Semaphore) {
+        return entries.clone().collect();
+    }
     let is_needed = |entry: &&Entry| entry.role == Role::Cooldown || entry.belongs_to(owner);
     let own: Vec<_> = entries.clone().filter(is_needed).collect();
     let (mut kept, position) = (own.clone(), |entry: &&Entry| entry.position);
@@ -260,6 +267,7 @@ mod tests {
             name: Name::new("name").unwrap(),
             revision: 0,
             entries: entries.cloned().collect(),
+            older_permits: 0,
             record: None,
         };
         snapshot.entries.sort_by_key(|entry| entry.position);
@@ -285,6 +293,7 @@ mod tests {
                 text: None,
                 session: None,
                 time_left: None,
+                held_for: None,
             };
             let all = [5, 2, 7, 0, 3, 6, 1, 4].map(entry);
             for Entry { owner, .. } in &all {

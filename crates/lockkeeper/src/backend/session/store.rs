@@ -30,6 +30,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
+    /// Ends the connections that outlive sessions, because the keeper closes.
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
     fn round_trips(&self) -> u64;
 }
@@ -72,6 +77,11 @@ pub(crate) trait Session: NameAccess {
 
     /// Lists the entries that end with this session, each with its name. The list may lag, and lack optional fields.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;
+
+    /// A number that rises from 0 when a restore may have brought back removed entries. `None` if the store cannot tell.
+    fn restores(&self) -> SessionFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// Sends a sign of life, and confirms in the proof whatever the reply proves.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
@@ -124,6 +134,7 @@ pub(crate) struct NameChange {
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "all reads are like that"))]
     pub(crate) must_be_durable: bool,
     /// Allows the snapshot of a name without a record to be an [excerpt](super::snapshot::excerpt) for this owner id.
+    /// For a semaphore, it allows [counting](Snapshot::older_permits) the permits before the first of this owner id.
     pub(crate) excerpt_for: Option<Owner>,
     /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
     pub(crate) if_record: Option<Option<u64>>,

@@ -56,7 +56,7 @@ impl ServerState {
 
     /// The snapshot for one change of a commit. The commit itself has added the entries from revision `first_new` on.
     pub(super) fn snapshot_for(&self, change: &NameChange, revision: u64, first_new: u64) -> Snapshot {
-        self.snapshot(&change.name, revision, |history| {
+        let mut snapshot = self.snapshot(&change.name, revision, |history| {
             let mut stored: Vec<_> = history.entries_at(revision).collect();
             if let Some(owner) = change
                 .excerpt_for
@@ -75,7 +75,22 @@ impl ServerState {
                 entry
             };
             stored.into_iter().map(describe).collect()
-        })
+        });
+        if let Some(owner) = change.excerpt_for.as_ref().filter(|_| snapshot.record.is_some()) {
+            let is_own = |entry: &&Entry| {
+                owner
+                    .permits()
+                    .chain([owner.as_str()])
+                    .any(|id| id == entry.owner.as_str())
+            };
+            let first_own = snapshot
+                .with_role(Role::Permit)
+                .find(is_own)
+                .map_or(i64::MAX, |own| own.position);
+            let is_older = |entry: &mut Entry| entry.role == Role::Permit && entry.position < first_own;
+            snapshot.older_permits = snapshot.entries.extract_if(.., is_older).count();
+        }
+        snapshot
     }
 
     pub(super) fn inspect(&self, name: &Name) -> Snapshot {
@@ -106,6 +121,7 @@ impl ServerState {
                 history.changed_at(revision)
             },
             entries: entries(history),
+            older_permits: 0,
             record: history.record_at(revision).map(|record| record.value.clone()),
         }
     }

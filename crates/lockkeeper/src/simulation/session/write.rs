@@ -101,6 +101,7 @@ impl ServerState {
         self.last_id += 1;
         let tokens = self.freedoms.tokens_of_entry(self.token_revision(self.revision));
         let entry = Entry {
+            held_for: None,
             key: format!("{}/{}/{name}", session.unwrap_or(0), self.last_id),
             owner: new.owner.clone(),
             is_foreign: false,

@@ -166,6 +166,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     let cooldown = (role == Role::Cooldown).then(|| StoredCooldown::parse(&text));
     let time_left = cooldown.flatten().map(|cooldown| cooldown.length);
     ParsedKey::Entry(Entry {
+        held_for: None,
         owner: Owner::from_text(owner),
         is_foreign: own.is_none(),
         role,

@@ -74,6 +74,7 @@ impl EtcdClient {
         // After a failure, a cooldown keeps its whole length as an upper limit.
         drop(try_join_all(lookups).await);
         Snapshot {
+            older_permits: 0,
             name: name.clone(),
             revision: revision.cast_unsigned(),
             entries: entries.into_iter().map(|(entry, _)| entry).collect(),

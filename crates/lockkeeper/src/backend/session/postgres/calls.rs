@@ -1,62 +1,62 @@
-//! A queue of calls, with the task that sends them on one connection.
+//! A queue of calls, with the task that sends them one request at a time.
 //!
 //! The task reads each reply to its end, whatever becomes of the caller. The transactions that arrive meanwhile form a
 //! [group](crate::backend::session::grouping), and so share one flush.
 
-use std::fmt;
 use std::mem::take;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout};
 
-use super::connection::{PostgresConnection, PrimarySearch};
-use super::error::malformed_reply;
+use super::copy::{TableCopy, copy_tables};
+use super::error::{malformed_reply, no_answer};
+use super::pool::{ConnectionPool, PooledConnection};
+use super::primary::SLOW_SERVER_LIMIT;
+use super::procedure::ProcedureCall;
+use super::schema::admit;
 use super::transaction::{TransactBatch, TransactReply, TransactRequest};
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
-use crate::base::backoff::Backoff;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The steps that run in the background, and do not count as round trips.
-const UNCOUNTED_STEPS: [&str; 4] = ["heartbeat", "entries", "poll", "probe"];
+/// How many requests of one queue may go on after their time limit.
+const MAX_OVERDUE: usize = 2;
 
 #[derive(Debug)]
 enum QueuedCall {
-    Step(&'static str, Value, ReplySender<String>),
+    Step(ProcedureCall, ReplySender<String>),
     Transact(TransactRequest, ReplySender<TransactReply>),
+    Copy(ReplySender<Arc<TableCopy>>),
 }
 
 impl QueuedCall {
-    fn is_abandoned(&self) -> bool {
-        match self {
-            Self::Step(.., reply) => reply.is_closed(),
-            Self::Transact(_, reply) => reply.is_closed(),
-        }
-    }
-
     fn fail_unsent(self, cause: &Cause) {
         let error = StepError::none(cause.clone());
         match self {
-            Self::Step(.., reply) => drop(reply.send(Err(error))),
+            Self::Step(_, reply) => drop(reply.send(Err(error))),
             Self::Transact(_, reply) => drop(reply.send(Err(error))),
+            Self::Copy(reply) => drop(reply.send(Err(error))),
         }
     }
 }
 
-/// One step, or any number of transactions.
+/// One step, or any number of transactions, or the callers of one copy.
 #[derive(Default)]
 struct CallGroup {
-    step: Option<(&'static str, Value, ReplySender<String>)>,
+    step: Option<(ProcedureCall, ReplySender<String>)>,
     batch: TransactBatch,
     callers: Vec<ReplySender<TransactReply>>,
+    readers: Vec<ReplySender<Arc<TableCopy>>>,
 }
 
 impl Group for CallGroup {
@@ -65,6 +65,8 @@ impl Group for CallGroup {
     fn has_room_for(&self, call: &QueuedCall) -> bool {
         match call {
             _ if self.step.is_some() => false,
+            QueuedCall::Copy(_) => self.callers.is_empty(),
+            _ if !self.readers.is_empty() => false,
             QueuedCall::Step(..) => self.callers.is_empty(),
             QueuedCall::Transact(request, _) => self.batch.has_room_for(request),
         }
@@ -72,60 +74,62 @@ impl Group for CallGroup {
 
     fn add(&mut self, call: QueuedCall) {
         match call {
-            _ if call.is_abandoned() => {}
-            QueuedCall::Step(step, request, reply) => self.step = Some((step, request, reply)),
-            QueuedCall::Transact(request, reply) => {
+            QueuedCall::Step(call, reply) if !reply.is_closed() => self.step = Some((call, reply)),
+            QueuedCall::Transact(request, reply) if !reply.is_closed() => {
                 self.batch.push(request);
                 self.callers.push(reply);
             }
+            QueuedCall::Copy(reply) if !reply.is_closed() => self.readers.push(reply),
+            _ => {}
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
-    /// Reads and releases, which never wait for a flush.
-    Quick,
+    /// The calls that never wait for a flush.
+    Unflushed,
     /// The calls that wait for the disk and the standby.
     Flushed,
-    /// No other call can delay these.
-    Heartbeat,
+    /// The heartbeats of a session with this timeout.
+    Heartbeat(Duration),
 }
 
-/// The connection of each [`CallKind`], between its requests.
-pub(super) type IdleConnections = Arc<Mutex<[Option<PostgresConnection>; 3]>>;
-
+#[derive(Clone, Debug)]
 pub(super) struct CallQueue {
+    pub(super) pool: Arc<ConnectionPool>,
+    kind: CallKind,
+    /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
+    lane: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
-    sender: Arc<tokio::sync::Mutex<CallSender>>,
-}
-
-impl fmt::Debug for CallQueue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CallQueue").finish_non_exhaustive()
-    }
+    /// How long the recent replies took, including those that came too late.
+    latency: Arc<Mutex<Duration>>,
+    overdue: Arc<Semaphore>,
 }
 
 impl CallQueue {
-    pub(super) fn new(search: &Arc<PrimarySearch>, idle: &IdleConnections, kind: CallKind) -> Self {
-        let calls = Arc::new(Mutex::new(Grouping::new()));
-        let sender = CallSender {
-            search: Arc::clone(search),
+    pub(super) fn new(pool: &Arc<ConnectionPool>, kind: CallKind) -> Self {
+        Self {
+            pool: Arc::clone(pool),
             kind,
-            lane: (kind != CallKind::Quick).then(random_id),
-            timeouts: 0,
-            calls: Arc::clone(&calls),
-            idle: Arc::clone(idle),
-            backoff: Backoff::reconnecting(),
-            connect_after: None,
-        };
-        let sender = Arc::new(sender.into());
-        Self { calls, sender }
+            lane: (kind != CallKind::Unflushed).then(random_id),
+            calls: Arc::new(Mutex::new(Grouping::new())),
+            latency: Arc::default(),
+            overdue: Arc::new(Semaphore::new(MAX_OVERDUE)),
+        }
     }
 
-    pub(super) async fn step<T: DeserializeOwned>(&self, step: &'static str, request: Value) -> Result<T, StepError> {
+    pub(super) async fn step<T: DeserializeOwned>(
+        &self,
+        session: Option<i64>,
+        step: &'static str,
+        request: Value,
+    ) -> Result<T, StepError> {
         let (sender, reply) = oneshot::channel();
-        self.push(QueuedCall::Step(step, request, sender));
+        self.push(QueuedCall::Step(
+            ProcedureCall::step(session, step, request.to_string()),
+            sender,
+        ));
         serde_json::from_str(&reply_of(reply).await?).map_err(malformed_reply)
     }
 
@@ -135,138 +139,146 @@ impl CallQueue {
         (reply_of(reply).await).map_err(|error| if is_read { StepError::none(error.cause) } else { error })
     }
 
+    pub(super) async fn copy(&self) -> Result<Arc<TableCopy>, StepError> {
+        let (sender, reply) = oneshot::channel();
+        self.push(QueuedCall::Copy(sender));
+        (reply_of(reply).await).map_err(|error| StepError::none(error.cause))
+    }
+
     fn push(&self, call: QueuedCall) {
         if lock(&self.calls).push(call, 1) {
-            let sender = Arc::clone(&self.sender);
-            task::spawn(&Handle::current(), async move { sender.lock().await.run().await });
+            task::spawn(&Handle::current(), self.clone().run());
         }
     }
-}
 
-struct CallSender {
-    search: Arc<PrimarySearch>,
-    kind: CallKind,
-    /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
-    lane: Option<i64>,
-    /// The requests that went unanswered since the last prompt reply.
-    timeouts: u32,
-    calls: Arc<Mutex<Grouping<QueuedCall>>>,
-    idle: IdleConnections,
-    backoff: Backoff,
-    connect_after: Option<Instant>,
-}
+    const fn is_heartbeat(&self) -> bool {
+        matches!(self.kind, CallKind::Heartbeat(_))
+    }
 
-impl CallSender {
     /// Runs until no call waits.
-    async fn run(&mut self) {
+    async fn run(self) {
         while lock(&self.calls).keeps_sender(1) {
-            let failure = match self.connection().await {
-                Ok((place, mut connection)) => match self.send(&connection).await {
-                    Err(cause @ (Cause::NoReply(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _))) => {
-                        if self.kind != CallKind::Quick {
-                            self.search.avoid(&connection);
-                        }
-                        Some(cause)
-                    }
-                    // A broken connection says nothing about the next one.
-                    Err(Cause::Unreachable(_) | Cause::Tls(..)) => None,
-                    answered => {
-                        if answered.is_ok() && self.kind == CallKind::Heartbeat {
-                            self.search.confirm(&mut connection).await;
-                        }
-                        lock(&self.idle)[place].get_or_insert(connection);
-                        self.backoff.reset();
-                        continue;
-                    }
-                },
-                Err(error) => Some(error.cause),
+            match self.pool.take(self.is_heartbeat()).await {
+                Ok((connection, _checkout)) => self.send_next(connection).await,
+                Err(error) => self.fail_waiting(&error.cause),
+            }
+        }
+    }
+
+    /// Otherwise each of the queued calls would wait for its own timeout, one after the other.
+    fn fail_waiting(&self, cause: &Cause) {
+        let waiting = take(&mut lock(&self.calls).waiting);
+        waiting.into_iter().for_each(|call| call.fail_unsent(cause));
+    }
+
+    /// Sends the next call, along with those that can share its request.
+    async fn send_next(&self, pooled: PooledConnection) {
+        let mut group = lock(&self.calls).fill(CallGroup::default());
+        if let Some((call, reply)) = group.step {
+            drop(reply.send(self.call(pooled, call).await));
+        } else if !group.callers.is_empty() {
+            let (reply, callers) = (self.call(pooled, group.batch.encode()).await, group.callers.into_iter());
+            match reply.and_then(|reply| group.batch.decode(&reply)) {
+                Ok(replies) => (callers.zip(replies)).for_each(|(caller, reply)| drop(caller.send(Ok(reply)))),
+                Err(error) => callers.for_each(|caller| drop(caller.send(Err(error.clone())))),
+            }
+        } else if !group.readers.is_empty() {
+            let copying = |pooled: PooledConnection| async move {
+                let copy = copy_tables(&pooled.connection).await;
+                (copy.is_ok().then_some(pooled), copy.map(Arc::new))
             };
-            self.connect_after = Some(Instant::now() + self.backoff.next());
-            // Otherwise each of the queued calls would wait for its own timeout, one after the other.
-            if let Some(cause) = failure {
-                let waiting = take(&mut lock(&self.calls).waiting);
-                waiting.into_iter().for_each(|call| call.fail_unsent(&cause));
-            }
+            let copy = self.send(pooled, copying).await;
+            group
+                .readers
+                .into_iter()
+                .for_each(|reader| drop(reader.send(copy.clone())));
+        } else {
+            self.pool.put(pooled);
         }
     }
 
-    /// Returns a connection for one request, and its place among the idle ones.
+    async fn call(&self, pooled: PooledConnection, call: ProcedureCall) -> Result<String, StepError> {
+        let (pool, lane, is_heartbeat) = (Arc::clone(&self.pool), self.lane, self.is_heartbeat());
+        pool.search
+            .round_trips
+            .fetch_add(call.is_counted.into(), Ordering::Relaxed);
+        let calling = move |mut pooled: PooledConnection| async move {
+            let reply = match admit(&pooled.connection, &mut pooled.schema, call.purpose).await {
+                Ok(()) => call.run(&pooled.connection, lane).await,
+                Err(error) => Err(StepError::none(error.cause)),
+            };
+            if is_heartbeat && reply.is_ok() {
+                pool.search.confirm(&mut pooled.connection).await;
+                pooled.has_confirmed = true;
+            }
+            (Some(pooled), reply)
+        };
+        self.send(pooled, calling).await
+    }
+
+    /// Runs a request, which returns its connection if that can be used again.
     ///
-    /// If the server is full, that is the connection of another queue. Otherwise many keepers could each have one
-    /// connection, and all wait for a second.
-    async fn connection(&mut self) -> Result<(usize, PostgresConnection), StepError> {
-        let own = self.kind as usize;
-        let kept = lock(&self.idle)[own].take();
-        if let Some(connection) = kept.filter(|old| self.may_use(old)) {
-            return Ok((own, connection));
-        }
-        if let Some(time) = self.connect_after.take() {
-            sleep_until(time).await;
-        }
-        match self.search.connect(None).await {
-            Err(error) if matches!(error.cause, Cause::Refused(Refusal::TooManyClients, _)) => {
-                let mut idle = lock(&self.idle);
-                let mut places = idle.iter_mut().enumerate();
-                let borrowed = places.find_map(|(place, idle)| Some((place, idle.take_if(|old| self.may_use(old))?)));
-                borrowed.ok_or(error)
+    /// A silent connection is replaced early. But the server may only be slow, so the request goes on in the background,
+    /// and its late reply raises the time limit of the next ones. It is never cancelled, which would end a wait for the
+    /// standby as if that had confirmed.
+    async fn send<T: Send + 'static, F>(
+        &self,
+        pooled: PooledConnection,
+        request: impl FnOnce(PooledConnection) -> F,
+    ) -> Result<T, StepError>
+    where
+        F: Future<Output = (Option<PooledConnection>, Result<T, StepError>)> + Send + 'static,
+    {
+        let (server, started) = (pooled.connection.server.clone(), pooled.connection.started);
+        let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit());
+        let finish = move |(pooled, result): F::Output| {
+            if result.is_ok() {
+                let mut latency = lock(&this.latency);
+                *latency = sent.elapsed().max(*latency / 2);
             }
-            opened => opened.map(|connection| (own, connection)),
-        }
-    }
-
-    /// Heartbeats stay where they are confirmed.
-    fn may_use(&self, connection: &PostgresConnection) -> bool {
-        !connection.is_closed() && (self.kind == CallKind::Heartbeat || self.search.is_current(connection))
-    }
-
-    /// Sends the next call, along with the transactions that follow it.
-    async fn send(&mut self, connection: &PostgresConnection) -> Result<(), Cause> {
-        let CallGroup {
-            step,
-            mut batch,
-            callers,
-        } = lock(&self.calls).fill(CallGroup::default());
-        if let Some((step, request, reply)) = step {
-            let result = self.perform(connection, step, &request.to_string()).await;
-            let failure = result.as_ref().err().map(|error| error.cause.clone());
-            drop(reply.send(result));
-            return failure.map_or(Ok(()), Err);
-        }
-        if callers.is_empty() {
-            return Ok(());
-        }
-        let result = self.perform(connection, "transact", &batch.encode()).await;
-        match result.and_then(|reply| batch.decode(&reply)) {
-            Ok(replies) => (callers.into_iter().zip(replies)).for_each(|(caller, reply)| drop(caller.send(Ok(reply)))),
-            Err(error) => {
-                (callers.into_iter()).for_each(|caller| drop(caller.send(Err(error.clone()))));
-                return Err(error.cause);
+            if let Some(pooled) = pooled.filter(|_| !result.as_ref().is_err_and(ends_connection)) {
+                this.pool.put(pooled);
+            }
+            result
+        };
+        let mut request = request(pooled).map(finish).boxed();
+        let result = timeout(limit, &mut request).await.unwrap_or_else(|_| {
+            if let Ok(permit) = Arc::clone(&self.overdue).try_acquire_owned() {
+                task::spawn(
+                    &Handle::current(),
+                    timeout(SLOW_SERVER_LIMIT, request).map(|_| drop(permit)),
+                );
+            }
+            Err(no_answer(&server, limit))
+        });
+        if let Some(error) = result.as_ref().err().filter(|error| ends_connection(error)) {
+            self.pool.note_failure();
+            // A broken connection says nothing about its server.
+            if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
+                self.lane.inspect(|_| self.pool.search.avoid(started));
+                self.fail_waiting(&error.cause);
             }
         }
-        Ok(())
+        result
     }
 
-    async fn perform(
-        &mut self,
-        connection: &PostgresConnection,
-        step: &str,
-        request: &str,
-    ) -> Result<String, StepError> {
-        (self.search.round_trips).fetch_add((!UNCOUNTED_STEPS.contains(&step)).into(), Ordering::Relaxed);
-        let (config, sent) = (&self.search.config.session, Instant::now());
-        let mut limit = config.options.response_limit;
-        if self.kind == CallKind::Heartbeat {
-            // A silent connection is replaced early, but a disk that is always slow must not end the session.
-            limit = (limit * (1 << self.timeouts.min(4))).min(config.session_timeout / 3);
+    fn time_limit(&self) -> Duration {
+        let limit = self.pool.search.config.session.options.response_limit;
+        let limit = limit.max(*lock(&self.latency) * 3 / 2);
+        match self.kind {
+            CallKind::Heartbeat(session_timeout) => limit.min(session_timeout / 3),
+            _ => limit,
         }
-        let reply = connection.perform(step, request, self.lane, limit).await;
-        match &reply {
-            Ok(_) if sent.elapsed() < config.options.response_limit => self.timeouts = 0,
-            Err(error) if matches!(error.cause, Cause::NoReply(..)) => self.timeouts += 1,
-            _ => {}
-        }
-        reply
     }
+}
+
+/// Whether another connection may do better, perhaps at another server.
+const fn ends_connection(error: &StepError) -> bool {
+    error.is_unanswered()
+        || matches!(
+            error.cause,
+            Cause::Tls(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _)
+        )
 }
 
 /// A number that no other keeper has, above zero.

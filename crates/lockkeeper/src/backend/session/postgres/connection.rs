@@ -1,160 +1,84 @@
-//! One connection, and the search for the primary.
+//! One connection. Its calls have no time limit of their own.
 
 use std::future::poll_fn;
-use std::mem::replace;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
-use std::time::{Duration, SystemTime};
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt, TryStreamExt};
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::sync::oneshot;
+use tokio_postgres::binary_copy::{BinaryCopyOutRow, BinaryCopyOutStream};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, NoTls, Row};
+use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::config::PostgresConfig;
-use super::error::{PRIMARY_ADVICE, SETTLED, malformed_reply, session_gone, to_error};
-use crate::base::{lock, task};
-use crate::connect::{Duplex, HostAddress, HostSearch, ServerStream};
-use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use super::error::{PRIMARY_ADVICE, malformed_reply, to_error};
+use crate::base::task;
+use crate::connect::{Duplex, HostAddress, ServerStream};
+use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
-use crate::postgres::schema;
 
 const OLDEST_SERVER: i32 = 14;
 
-/// What `version()` in the schema returns.
-const SCHEMA_VERSION: i32 = 1;
+/// Makes Pgpool-II send a query to the primary, as it does with the calls of procedures.
+const ON_PRIMARY: &str = "/*NO LOAD BALANCE*/";
 
 /// Receives the payload of each notification.
 pub(super) type NotificationSink = Arc<dyn Fn(&str) + Send + Sync>;
 
-type QueryValues<'a> = [(&'a (dyn ToSql + Sync), Type)];
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ServerMode {
+    /// It may lag, and so call a held lock free.
+    Standby,
+    /// A primary that is read-only for this role.
+    ReadOnly,
+    Writable,
+}
 
 /// A connection that has at most one request in flight, so that a warning belongs to that request.
 pub(super) struct PostgresConnection {
     client: Client,
-    config: Arc<PostgresConfig>,
-    server: String,
+    pub(super) config: Arc<PostgresConfig>,
+    pub(super) server: String,
     /// `None` for a unix socket.
-    address: Option<HostAddress>,
-    /// When the server was started.
-    pub(super) started: Option<SystemTime>,
+    pub(super) address: Option<HostAddress>,
+    /// When the server was started, in microseconds.
+    pub(super) started: u64,
     /// Whether the server has warned that a commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
-    /// Dropping it closes the socket, even during a request.
-    pub(super) driver: oneshot::Sender<()>,
+    driver: DriverTask,
 }
 
-/// Opens the connections of one keeper.
-#[derive(Debug)]
-pub(super) struct PrimarySearch {
-    pub(super) config: Arc<PostgresConfig>,
-    pub(super) round_trips: AtomicU64,
-    /// When the current server was started, which identifies it even behind a proxy. Only a flush reveals a deposed
-    /// primary, so all connections follow the latest new connection or confirmed heartbeat.
-    pub(super) current: watch::Sender<Option<SystemTime>>,
-    /// The address of the current server, and whether a flush has failed there.
-    last_used: Mutex<Option<(HostAddress, bool)>>,
-}
-
-impl PrimarySearch {
-    pub(super) fn new(config: PostgresConfig) -> Self {
-        Self {
-            config: Arc::new(config),
-            round_trips: AtomicU64::new(0),
-            current: watch::Sender::new(None),
-            last_used: Mutex::default(),
-        }
-    }
-
-    /// Connects to a server that accepts writes, and creates the schema if it is missing.
-    pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
-        let last_used = lock(&self.last_used).clone();
-        let search = HostSearch {
-            previous: last_used
-                .as_ref()
-                .filter(|(_, has_failed)| *has_failed)
-                .map(|(address, _)| address),
-            first: last_used.as_ref().map_or(0, |(address, _)| address.index),
-            ..HostSearch::of(&self.config.session.members)
-        };
-        let connected = async {
-            let connection = PostgresConnection::open(&self.config, search, sink, true).await?;
-            connection.prepare_schema().await?;
-            self.follow(&connection);
-            Ok(connection)
-        };
-        connected.await.map_err(|error: StepError| StepError::none(error.cause))
-    }
-
-    /// Makes a server the current one, because it has confirmed a flush.
-    pub(super) async fn confirm(&self, connection: &mut PostgresConnection) {
-        if !self.is_current(connection) {
-            // A connection to a pooler outlives the server behind it.
-            let Ok(started) = connection.check_server(true).await else {
-                return;
-            };
-            connection.started = Some(started);
-        }
-        self.follow(connection);
-    }
-
-    fn follow(&self, connection: &PostgresConnection) {
-        *lock(&self.last_used) = connection.address.clone().map(|address| (address, false));
-        (self.current).send_if_modified(|current| replace(current, connection.started) != connection.started);
-    }
-
-    /// Makes the next search try this connection's server last, unless another is already in use.
-    pub(super) fn avoid(&self, connection: &PostgresConnection) {
-        if let Some((_, has_failed)) = &mut *lock(&self.last_used) {
-            *has_failed |= self.is_current(connection);
-        }
-    }
-
-    pub(super) fn is_current(&self, connection: &PostgresConnection) -> bool {
-        *self.current.borrow() == connection.started
-    }
+/// Dropping it closes the socket, even during a request. Between requests, the driver first sends `Terminate`.
+struct DriverTask {
+    _stop: oneshot::Sender<()>,
+    ended: Shared<oneshot::Receiver<()>>,
 }
 
 impl PostgresConnection {
-    /// Connects to the first of the hosts that responds, and that is a primary if `needs_primary`.
+    /// Connects to a server that has at least this mode.
     pub(super) async fn open(
         config: &Arc<PostgresConfig>,
-        search: HostSearch<'_>,
-        sink: Option<NotificationSink>,
-        needs_primary: bool,
+        address: Option<HostAddress>,
+        sink: Option<&NotificationSink>,
+        mode: ServerMode,
     ) -> Result<Self, StepError> {
-        let sink = &sink;
-        let attempt = move |address: Option<HostAddress>| async move {
-            let mode = config.driver.get_ssl_mode();
-            let mut connection = Self::log_in(config, address.clone(), mode, sink.clone()).await;
-            let is_tls_fault = |error: &StepError| matches!(error.cause, Cause::Tls(..));
-            if config.may_be_plain() && connection.as_ref().is_err_and(is_tls_fault) {
-                let plain = Self::log_in(config, address, SslMode::Disable, sink.clone()).await;
-                connection = plain.or(connection);
-            }
-            let mut connection = connection?;
-            connection.started = Some(connection.check_server(needs_primary).await?);
-            Ok(connection)
-        };
-        let (hosts, limit) = (search.hosts, config.session.options.connect_limit);
-        if hosts[0].0.starts_with('/') {
-            let silence = |_| Err(StepError::none(Cause::no_reply("connection", &hosts[0].0, limit)));
-            return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
+        let mut connection = Self::log_in(config, address.clone(), config.driver.get_ssl_mode(), sink.cloned()).await;
+        let is_tls_fault = |error: &StepError| matches!(error.cause, Cause::Tls(..));
+        if config.may_be_plain() && connection.as_ref().is_err_and(is_tls_fault) {
+            let plain = Self::log_in(config, address, SslMode::Disable, sink.cloned()).await;
+            connection = plain.or(connection);
         }
-        let search = HostSearch {
-            stagger: NO_REPLY_AFTER.min(limit / 4),
-            limit,
-            ..search
-        };
-        search.run(|address| attempt(Some(address)).boxed()).await
+        let mut connection = connection?;
+        connection.check_server(mode).await?;
+        Ok(connection)
     }
 
     async fn log_in(
@@ -211,19 +135,23 @@ impl PostgresConnection {
             config: Arc::clone(config),
             server,
             address,
-            started: None,
+            started: 0,
             is_unconfirmed,
             driver,
         })
     }
 
-    /// Returns when the server was started.
-    async fn check_server(&self, needs_primary: bool) -> Result<SystemTime, StepError> {
-        let facts = "SELECT pg_catalog.version(), current_setting('server_version_num')::int4 / 10000, \
-            current_setting('transaction_read_only')::bool, pg_postmaster_start_time()";
-        let row = self.query(facts, &[]).await?;
-        let (program, major, is_read_only): (String, i32, bool) =
-            (column(&row, 0)?, column(&row, 1)?, column(&row, 2)?);
+    /// Checks that the server has at least this mode, and learns when it was started.
+    pub(super) async fn check_server(&mut self, needed: ServerMode) -> Result<(), StepError> {
+        let facts = "SELECT json_build_array(version(), current_setting('server_version_num')::int4 / 10000, \
+            pg_is_in_recovery(), current_setting('transaction_read_only')::bool, \
+            (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8)";
+        let (program, major, is_standby, is_read_only, started): (String, i32, _, _, _) = self.query(facts).await?;
+        let mode = match (is_standby, is_read_only) {
+            (true, _) => ServerMode::Standby,
+            (_, true) => ServerMode::ReadOnly,
+            _ => ServerMode::Writable,
+        };
         let (refusal, why) = if !program.starts_with("PostgreSQL") || program.contains("-YB-") {
             (
                 Refusal::Unsupported,
@@ -234,13 +162,14 @@ impl PostgresConnection {
                 Refusal::TooOld,
                 format!("it is PostgreSQL {major}; use {OLDEST_SERVER} or later"),
             )
-        } else if is_read_only && needs_primary {
+        } else if mode < needed {
             (
                 Refusal::ReadOnly,
                 format!("it is a standby, or read-only for this role; {PRIMARY_ADVICE}"),
             )
         } else {
-            return column(&row, 3);
+            self.started = started;
+            return Ok(());
         };
         Err(StepError::none(Cause::Refused(
             refusal,
@@ -248,99 +177,75 @@ impl PostgresConnection {
         )))
     }
 
-    /// Looks before it creates, so that a role without the right to create gets no error.
-    async fn prepare_schema(&self) -> Result<(), StepError> {
-        let (name, quoted) = (&self.config.schema, &self.config.quoted_schema);
-        let function = format!("{quoted}.version()");
-        let found = (self.query("SELECT to_regprocedure($1) IS NOT NULL", &[(&function, Type::TEXT)])).await?;
-        if !column::<bool>(&found, 0)? {
-            let statement = schema(name).map_err(malformed_reply)?;
-            let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms'";
-            self.execute(&format!("{settings};\n{statement}")).await?;
-        }
-        let version: String = column(&self.query(&format!("SELECT {function}::text"), &[]).await?, 0)?;
-        if version == SCHEMA_VERSION.to_string() {
-            return Ok(());
-        }
-        let detail = format!(
-            "{}: the schema {name} has version {version}, and this client knows only version {SCHEMA_VERSION}; upgrade \
-             Lockkeeper, or choose another schema with ?schema=",
-            self.server
-        );
-        Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)))
-    }
-
     pub(super) fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 
-    /// Runs a step of the schema's procedure, and returns its reply in JSON.
-    pub(super) async fn perform(
+    /// Completes when the socket has closed.
+    pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
+        self.driver.ended.clone().map(drop)
+    }
+
+    pub(super) fn close(self) -> impl Future<Output = ()> {
+        self.closed()
+    }
+
+    /// Calls a procedure, and returns its only result. The statement has no name, which is safe behind a pooler.
+    pub(super) async fn call(
         &self,
-        step: &str,
-        request: &str,
-        lane: Option<i64>,
-        limit: Duration,
-    ) -> Result<String, StepError> {
-        let call = format!("CALL {}.perform($1, $2::jsonb, $3, NULL)", self.config.quoted_schema);
+        statement: &str,
+        values: &[(&(dyn ToSql + Sync), Type)],
+    ) -> Result<Option<String>, StepError> {
         self.is_unconfirmed.store(false, Ordering::Relaxed);
-        let values: &QueryValues<'_> = &[(&step, Type::TEXT), (&request, Type::TEXT), (&lane, Type::INT8)];
-        let row = self.query_within(limit, &call, values).await?;
+        let rows = self.checked(self.client.query_typed(statement, values).await)?;
         if self.is_unconfirmed.load(Ordering::Relaxed) {
             let detail = format!("{}: the wait for the synchronous standby was cancelled", self.server);
             return Err(StepError::possible(Cause::Refused(Refusal::Durability, detail)));
         }
-        match column(&row, 0)? {
-            "\"gone\"" => Err(session_gone()),
-            "\"settled\"" => Err(SETTLED),
-            reply => Ok(reply.to_owned()),
-        }
+        let row = rows.first().ok_or_else(|| malformed_reply("no row"))?;
+        row.try_get(0).map_err(malformed_reply)
     }
 
-    /// Returns the only row of a query. The statement has no name, which is safe behind a pooler.
-    pub(super) async fn query(&self, sql: &str, values: &QueryValues<'_>) -> Result<Row, StepError> {
-        self.query_within(self.config.session.options.response_limit, sql, values)
-            .await
+    /// Runs statements that can find only built-in names. The last must yield one value, in JSON.
+    pub(super) async fn query<T: DeserializeOwned>(&self, sql: &str) -> Result<T, StepError> {
+        let sql = format!(
+            "{ON_PRIMARY} SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), \
+             pg_catalog.set_config('jit', 'off', true); {sql}"
+        );
+        let messages = self.checked(self.client.simple_query(&sql).await)?;
+        let value = messages.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.try_get(0).ok()?,
+            _ => None,
+        });
+        serde_json::from_str(value.unwrap_or_default()).map_err(malformed_reply)
     }
 
-    async fn query_within(&self, limit: Duration, sql: &str, values: &QueryValues<'_>) -> Result<Row, StepError> {
-        let rows = self.within(limit, self.client.query_typed(sql, values)).await?;
-        rows.into_iter().next().ok_or_else(|| malformed_reply("no row"))
+    /// Reads columns of a table in the schema. Behind a pooler it needs an open transaction.
+    pub(super) async fn copy(&self, table: &str, columns: &[(&str, Type)]) -> Result<Vec<BinaryCopyOutRow>, StepError> {
+        let (names, types): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
+        let (schema, names) = (&self.config.quoted_schema, names.join(", "));
+        let statement = format!("{ON_PRIMARY} COPY {schema}.{table} ({names}) TO STDOUT (FORMAT binary)");
+        let stream = self.checked(self.client.copy_out(&statement).await)?;
+        self.checked(BinaryCopyOutStream::new(stream, &types).try_collect().await)
     }
 
     /// Runs statements without parameters, in one transaction.
     pub(super) async fn execute(&self, sql: &str) -> Result<(), StepError> {
-        self.within(
-            self.config.session.options.response_limit,
-            self.client.batch_execute(sql),
-        )
-        .await
+        self.checked(self.client.batch_execute(sql).await)
     }
 
-    /// It never sends a cancel request, which would end a wait for the standby as if that had confirmed.
-    async fn within<T>(
-        &self,
-        limit: Duration,
-        reply: impl Future<Output = Result<T, tokio_postgres::Error>>,
-    ) -> Result<T, StepError> {
-        match timeout(limit, reply).await {
-            Ok(reply) => reply.map_err(|error| to_error(&self.config, &self.server, &error)),
-            Err(_) => Err(StepError::possible(Cause::no_reply("answer", &self.server, limit))),
-        }
+    fn checked<T>(&self, result: Result<T, tokio_postgres::Error>) -> Result<T, StepError> {
+        result.map_err(|error| to_error(&self.config, &self.server, &error))
     }
 }
 
-pub(super) fn column<'a, T: tokio_postgres::types::FromSql<'a>>(row: &'a Row, index: usize) -> Result<T, StepError> {
-    row.try_get(index).map_err(malformed_reply)
-}
-
-/// Logs in, and drives the connection until it breaks or the returned sender is dropped.
+/// Logs in, and drives the connection until it breaks or its task is dropped.
 fn start<S: Duplex + 'static, T: TlsConnect<S, Stream: Send + 'static, Future: Send> + Send + 'static>(
     driver: tokio_postgres::Config,
     stream: S,
     tls: T,
     receive: impl Fn(AsyncMessage) + Send + 'static,
-) -> BoxFuture<'static, Result<(Client, oneshot::Sender<()>), tokio_postgres::Error>> {
+) -> BoxFuture<'static, Result<(Client, DriverTask), tokio_postgres::Error>> {
     Box::pin(async move {
         let (client, mut connection) = driver.connect_raw(stream, tls).await?;
         let (sender, mut dropped) = oneshot::channel();
@@ -353,8 +258,8 @@ fn start<S: Duplex + 'static, T: TlsConnect<S, Stream: Send + 'static, Future: S
             }
             dropped.poll_unpin(context).map(drop)
         });
-        task::spawn(&Handle::current(), drive);
-        Ok((client, sender))
+        let ended = task::run_on(&Handle::current(), drive).shared();
+        Ok((client, DriverTask { _stop: sender, ended }))
     })
 }
 

@@ -1,57 +1,90 @@
 //! The connections that all sessions of a keeper share, and the calls that need no session.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use serde_json::json;
 use tokio::runtime::Handle;
-use tokio::sync::SetOnce;
+use tokio::sync::{SetOnce, oneshot};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::calls::{CallKind, CallQueue, IdleConnections};
+use super::calls::{CallKind, CallQueue, random_id};
 use super::config::PostgresConfig;
-use super::connection::PrimarySearch;
-use super::rows::{escape, is_overdue, unescape};
+use super::copy::TableCopy;
+use super::error::MUST_COPY;
+use super::listen::keep_listening;
+use super::pool::ConnectionPool;
+use super::primary::PrimarySearch;
+use super::rows::{RowKey, SnapshotRow, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
-use crate::backend::session::snapshot::{Entry, Snapshot};
-use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture};
+use super::watch::PolledWatches;
+use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture, WatchEvent};
 use crate::base::name::Name;
 use crate::base::{lock, task};
 use crate::engine::{Cursor, Page, StepError};
 
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
+/// The pause before the next try, if a session is overdue and could not be expired.
+const MIN_WATCH: Duration = Duration::from_millis(50);
+
+/// How often a role that copies the tables looks for a change, and how long a scan may use one copy.
+const COPY_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(super) struct PostgresDatabase {
-    pub(super) search: Arc<PrimarySearch>,
+    pub(super) pool: Arc<ConnectionPool>,
     pub(super) flushed: CallQueue,
+    /// Releases, polls and the reads of single names.
     pub(super) quick: CallQueue,
-    pub(super) heartbeats: CallQueue,
+    /// The calls that read a range of rows. They take seconds while an old snapshot keeps dead rows, as during a dump.
+    pub(super) scans: CallQueue,
+    pub(super) watches: Arc<PolledWatches>,
+    /// Set by the first watch. Dropping it ends the polling and the listening.
+    watch_tasks: OnceLock<oneshot::Sender<()>>,
+    pub(super) next_session: AtomicI64,
     /// The sessions that a task is expiring, each with whether it was marked.
-    expiring: Mutex<HashMap<i64, Arc<SessionMark>>>,
+    expiring: Mutex<HashMap<Expiring, Arc<SessionMark>>>,
     is_reached: AtomicBool,
+    /// Whether the last read without a session had to copy the tables.
+    is_copying: AtomicBool,
+    /// The copy for a listing of several pages, and when it was made. A copy for each name would take quadratic time.
+    listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
+
+/// A session, and the heartbeat that may have been its last.
+type Expiring = (i64, Option<i64>);
 
 type SessionMark = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
-        let search = Arc::new(PrimarySearch::new(config));
-        let idle = IdleConnections::default();
+        let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
+        // The upper half of an id is the keeper's channel, so the lower half leaves room to count.
+        let first_session = random_id() >> 1 & !(1 << 31);
         Self {
-            flushed: CallQueue::new(&search, &idle, CallKind::Flushed),
-            quick: CallQueue::new(&search, &idle, CallKind::Quick),
-            heartbeats: CallQueue::new(&search, &idle, CallKind::Heartbeat),
+            flushed: CallQueue::new(&pool, CallKind::Flushed),
+            quick: CallQueue::new(&pool, CallKind::Unflushed),
+            scans: CallQueue::new(&pool, CallKind::Unflushed),
+            watches: Arc::new(PolledWatches::new(first_session >> 32)),
+            watch_tasks: OnceLock::new(),
+            next_session: AtomicI64::new(first_session + 1),
             expiring: Mutex::default(),
             is_reached: AtomicBool::new(false),
-            search,
+            is_copying: AtomicBool::new(false),
+            listed: Mutex::default(),
+            pool,
         }
     }
 
-    /// Makes sure that this role has once read the tables.
+    /// Makes sure that this role has once read the tables, or found that there are none.
     pub(super) async fn reach(&self) -> Result<(), StepError> {
         if !self.is_reached.load(Ordering::Relaxed) {
-            self.names("", "", 0).await?;
+            self.names(None, "", "", 0).await?;
             self.is_reached.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -63,8 +96,13 @@ impl PostgresDatabase {
 
     /// Removes entries for `session`, or for none. Returns how many of them existed.
     pub(super) async fn remove_for(&self, session: Option<i64>, entries: &[Entry]) -> Result<usize, StepError> {
+        self.remove_keys(session, &Vec::from_iter(entries.iter().map(RowKey::of)))
+            .await
+    }
+
+    pub(super) async fn remove_keys(&self, session: Option<i64>, keys: &[RowKey]) -> Result<usize, StepError> {
         let mut count = 0;
-        for (index, chunk) in entries.chunks(MAX_ENTRIES_PER_COMMIT).enumerate() {
+        for (index, chunk) in keys.chunks(MAX_ENTRIES_PER_COMMIT).enumerate() {
             let request = TransactRequest::removing(session, chunk);
             match self.queue(request.may_flush()).transact(request).await {
                 Ok(reply) => count += reply.removed,
@@ -75,29 +113,53 @@ impl PostgresDatabase {
         Ok(count)
     }
 
-    /// Marks a session as expired if it `is_own` or its time has passed. Returns whether its entries may be deleted.
+    /// Marks a session as expired if its time has passed, or it has had no heartbeat after `last_heartbeat`. Returns
+    /// whether its entries may be deleted.
     ///
     /// Without this flush, a primary that is cut off would free the locks of a holder that lives on at its successor.
     /// Only the client learns whether the flush was confirmed, so deleting takes another call.
-    pub(super) async fn mark(&self, session: i64, is_own: bool) -> Result<bool, StepError> {
+    pub(super) async fn mark(&self, session: i64, last_heartbeat: Option<i64>) -> Result<bool, StepError> {
         self.flushed
-            .step("expire", json!({ "session": session, "is_own": is_own }))
+            .step(Some(session), "expire", json!({ "last_heartbeat": last_heartbeat }))
             .await
     }
 
     /// Deletes all that belongs to a marked session. Other calls get their turn after each 100 entries.
     pub(super) async fn purge(&self, session: i64) -> Result<(), StepError> {
-        while !self.quick.step::<bool>("purge", json!({ "session": session })).await? {}
+        while !self.scans.step::<bool>(Some(session), "purge", json!({})).await? {}
         Ok(())
     }
 
     /// Marks and purges another keeper's session in the background. Concurrent callers share that.
     pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
+        self.expire_after(None, (session, None))
+    }
+
+    /// Times those sessions of a snapshot by this machine's monotonic clock that the server's clock would expire late.
+    ///
+    /// A heartbeat proves its session for one timeout from its sending, and that was before this reply.
+    pub(super) fn time_sessions(self: &Arc<Self>, snapshot: &SnapshotRow) {
+        for entry in &snapshot.entries {
+            if let Some(expiry) = entry.expiry.filter(|expiry| expiry.heartbeat.is_some()) {
+                let timeout = Duration::from_millis(expiry.ms_left);
+                self.expire_after(Some(timeout + timeout / 100), (entry.session, expiry.heartbeat));
+            }
+        }
+    }
+
+    fn expire_after(
+        self: &Arc<Self>,
+        pause: Option<Duration>,
+        key @ (session, heartbeat): Expiring,
+    ) -> Arc<SessionMark> {
         let start = || {
             let (this, mark) = (Arc::clone(self), Arc::<SessionMark>::default());
             let result = Arc::clone(&mark);
             task::spawn(&Handle::current(), async move {
-                let marked = this.mark(session, false).await;
+                if let Some(pause) = pause {
+                    sleep(pause).await;
+                }
+                let marked = this.mark(session, heartbeat).await;
                 drop(result.set(marked.clone()));
                 let purged = if marked == Ok(true) {
                     this.purge(session).await
@@ -107,20 +169,69 @@ impl PostgresDatabase {
                 if let Err(error) = purged {
                     tracing::debug!(?error, "cannot remove an expired session");
                 }
-                lock(&this.expiring).remove(&session);
+                lock(&this.expiring).remove(&key);
             });
             mark
         };
-        Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
+        Arc::clone(lock(&self.expiring).entry(key).or_insert_with(start))
     }
 
-    /// Returns up to `limit` escaped names in `from..to` in order, each as often as it has entries and records.
-    pub(super) async fn names(&self, from: &str, to: &str, limit: usize) -> Result<Vec<String>, StepError> {
-        let names = self
-            .quick
-            .step("list", json!({ "from": from, "to": to, "limit": limit }))
-            .await;
-        names.map_err(|error| StepError::none(error.cause))
+    /// Returns up to `limit` escaped names in `from..to` in order. For a session, each appears once for each of its rows.
+    pub(super) async fn names(
+        &self,
+        session: Option<i64>,
+        from: &str,
+        to: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, StepError> {
+        match self
+            .scans
+            .step(session, "list", json!({ "from": from, "to": to, "limit": limit }))
+            .await
+        {
+            Err(error) if error == MUST_COPY => {
+                let copy = self.scans.copy().await?;
+                let names = copy.range(from.to_owned()..).map(|(name, _)| name.clone());
+                let names = Vec::from_iter(names.take_while(|name| **name < *to).take(limit));
+                *lock(&self.listed) = (names.len() == ROWS_PER_PAGE).then(|| (copy, Instant::now()));
+                Ok(names)
+            }
+            names => names.map_err(|error| StepError::none(error.cause)),
+        }
+    }
+
+    /// The name in the copy of a running scan. It never answers for a name without live entries, which may be held by now.
+    fn recently_listed(&self, name: &Name) -> Option<Snapshot> {
+        let mut listed = lock(&self.listed);
+        listed.take_if(|(_, made)| made.elapsed() > COPY_INTERVAL);
+        let snapshot = listed
+            .as_ref()?
+            .0
+            .get(&escape(name.as_str()))?
+            .clone()
+            .into_snapshot(name);
+        let is_live = |entry: &Entry| entry.time_left > Some(COPY_INTERVAL);
+        snapshot.entries.first().is_some_and(is_live).then_some(snapshot)
+    }
+
+    /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
+    pub(super) fn watch(&self, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        self.watch_tasks.get_or_init(|| {
+            let (calls, watches, (tasks, dropped)) =
+                (self.quick.clone(), Arc::clone(&self.watches), oneshot::channel());
+            task::spawn(&Handle::current(), async move {
+                let (polling, listening) = (watches.keep_polling(&calls), keep_listening(&calls.pool, &watches));
+                tokio::select! { () = polling => {}, () = listening => {}, _ = dropped => {} }
+            });
+            tasks
+        });
+        // No server ends a session by itself. So the watch ends when one that it waits for may have run out of time.
+        let awaited = if entries.is_empty() { &seen.entries } else { &entries };
+        let in_sessions = awaited.iter().filter(|entry| entry.role != Role::Cooldown);
+        let time_left = in_sessions.filter_map(|entry| entry.time_left).min();
+        let limit = time_left.map_or(Duration::MAX, |left| left.max(MIN_WATCH));
+        let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
+        async move { timeout(limit, watch).await.unwrap_or(Ok(WatchEvent::Changed)) }.boxed()
     }
 }
 
@@ -133,19 +244,24 @@ impl NameAccess for PostgresDatabase {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
             let request = TransactRequest::of(None, &[NameChange::of(name)], || 0);
-            Ok(self
-                .quick
-                .transact(request)
-                .await?
-                .snapshots
-                .remove(0)
-                .into_snapshot(name))
+            let read = self.quick.transact(request).await;
+            let is_copying = read.as_ref().is_err_and(|error| *error == MUST_COPY);
+            self.is_copying.store(is_copying, Ordering::Relaxed);
+            let row = if is_copying {
+                self.scans.copy().await?.get(&escape(name.as_str())).cloned()
+            } else {
+                read?.snapshots.pop()
+            };
+            Ok(row.unwrap_or_default().into_snapshot(name))
         })
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
-            let mut snapshot = self.read(name).await?;
+            let mut snapshot = match self.recently_listed(name) {
+                Some(snapshot) => snapshot,
+                None => self.read(name).await?,
+            };
             // No keeper may have been around to delete them.
             snapshot.entries.retain(|entry| !is_overdue(entry));
             Ok(snapshot)
@@ -156,7 +272,7 @@ impl NameAccess for PostgresDatabase {
         Box::pin(async move {
             let prefix = escape(prefix);
             let (to, from) = (format!("{prefix}\x7f"), prefix.max(cursor.position()));
-            let mut names = self.names(&from, &to, ROWS_PER_PAGE).await?;
+            let mut names = self.names(None, &from, &to, ROWS_PER_PAGE).await?;
             let next = names.get(ROWS_PER_PAGE - 1).map(|last| Cursor::at(successor(last)));
             names.dedup();
             Ok((names.iter().map(|name| unescape(name)).collect(), next))

@@ -3,7 +3,9 @@
 use std::error::Error as _;
 use std::io;
 use std::iter::successors;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use tokio_postgres::error::DbError;
 
 use super::config::PostgresConfig;
@@ -67,23 +69,30 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
              Lockkeeper's cargo feature \"tls\"",
         )),
         "28000" => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
+        "42501" if error.routine() == Some("check_enable_rls") => none(refused(
+            Refusal::Permission,
+            "a policy could hide a holder; disable row level security on Lockkeeper's tables",
+        )),
+        "LK003" => none(Cause::Refused(Refusal::Permission, format!("{server}: {text}"))),
+        "LK004" => none(Cause::Refused(Refusal::Unsupported, format!("{server}: {text}"))),
         "42501" => none(refused(Refusal::Permission, &rights_advice(config))),
-        "3D000" => none(refused(Refusal::Other, "create it, or correct the path of the URL")),
+        "3D000" => none(refused(
+            Refusal::Other,
+            "compare the path of the URL with that of the other clients",
+        )),
         "25006" => none(refused(Refusal::ReadOnly, PRIMARY_ADVICE)),
         "53300" => none(refused(
             Refusal::TooManyClients,
-            "a keeper needs up to four connections; raise the limit, or use a pooler",
+            "a keeper uses one to four connections; raise the limit, or use a pooler",
         )),
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
         "55P03" => none(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
         // The next connection looks for the schema again.
-        "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!(
-            "{server}: {text}; if Lockkeeper's schema is damaged, drop it, and the keeper creates it again"
-        ))),
+        "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),
         "42P07" | "42710" | "42723" => none(refused(
             Refusal::Other,
-            "name an empty or new schema with ?schema=, or leave that out",
+            "Lockkeeper needs a schema to itself, and all clients need the same ?lockkeeper-schema=",
         )),
         "0A000" | "2D000" => none(refused(Refusal::Unsupported, "check the URL and the pooler")),
         "53100" | "53200" => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
@@ -94,6 +103,8 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
     }
 }
 
+const REPAIR_ADVICE: &str = "if this persists, compare the schema with the SQL that `lockkeeper schema` prints";
+
 pub(super) const PRIMARY_ADVICE: &str =
     "name the primary in the URL, or all servers, as in postgres://one,two/database";
 
@@ -101,14 +112,14 @@ pub(crate) fn rights_advice(config: &PostgresConfig) -> String {
     let (name, user) = (&config.schema, config.session.options.login.user.as_deref());
     let role = format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""));
     format!(
-        "if the schema is missing, let an administrator run the SQL that `lockkeeper schema {name}` prints; this role \
+        "if the schema is missing or old, let an administrator run the SQL that `lockkeeper schema {name}` prints; this role \
          then needs: {}",
         grants(&config.quoted_schema, &role)
     )
 }
 
 pub(crate) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
-    let detail = format!("Lockkeeper's procedure gave an unknown reply: {error}; drop its schema, which was changed");
+    let detail = format!("Lockkeeper's procedure gave an unknown reply: {error}; {REPAIR_ADVICE}");
     StepError::possible(Cause::Refused(Refusal::Unsupported, detail))
 }
 
@@ -123,3 +134,21 @@ pub(super) const SETTLED: StepError = StepError {
     cause: Cause::Late,
     effect: Effect::None,
 };
+
+/// The error of a read that must not use the schema's procedures. Its caller copies the tables instead.
+pub(super) const MUST_COPY: StepError = StepError {
+    cause: Cause::Refused(Refusal::Permission, String::new()),
+    effect: Effect::None,
+};
+
+pub(super) fn no_answer(server: &str, limit: Duration) -> StepError {
+    StepError::possible(Cause::no_reply("answer", server, limit))
+}
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    server: &str,
+    reply: impl Future<Output = Result<T, StepError>>,
+) -> Result<T, StepError> {
+    (timeout(limit, reply).await).unwrap_or_else(|_| Err(no_answer(server, limit)))
+}

@@ -1,41 +1,38 @@
-//! The connection that receives a session's notifications.
+//! Lets one of a keeper's connections receive its notifications.
 //!
-//! Each listening connection makes every `NOTIFY` on the server slower, so it is open only while callers wait.
+//! Each listening connection makes every `NOTIFY` on the server slower, so it listens only while callers wait.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::calls::random_id;
 use super::connection::{NotificationSink, PostgresConnection};
-use super::database::PostgresDatabase;
+use super::error::within;
+use super::pool::ConnectionPool;
+use super::primary::SLOW_SERVER_LIMIT;
 use super::watch::PolledWatches;
 use crate::base::backoff::Backoff;
-use crate::engine::StepError;
+use crate::engine::{NO_REPLY_AFTER, StepError};
 
-/// How long the connection stays after the last waiter.
+/// How long the connection listens after the last waiter.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
-pub(super) async fn keep_listening(database: Arc<PostgresDatabase>, watches: Arc<PolledWatches>, session: i64) {
-    let mut waiters = watches.waiters.subscribe();
+pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
     // Each probe can leave one of a pooler's server connections listening.
     let mut probes = Backoff::new(Duration::from_secs(60), Duration::from_secs(24 * 60 * 60));
     loop {
-        drop(waiters.wait_for(|count| *count > 0).await);
-        let (mut current, receiver) = (database.search.current.subscribe(), Arc::clone(&watches));
-        match listen(&database, session, Arc::new(move |message| receiver.deliver(message))).await {
-            Ok(Some(mut connection)) => {
+        drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
+        let receiver = Arc::clone(watches);
+        match open_listener(pool, Arc::new(move |message| receiver.deliver(message))).await {
+            Ok(Some(connection)) => {
                 backoff.reset();
-                watches.set_listening(true);
-                let idle =
-                    async { while timeout(IDLE_LIMIT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {} };
-                let moved = current.wait_for(|current| *current != connection.started).map(drop);
-                tokio::select! { () = idle => {}, () = connection.driver.closed() => {}, () = moved => {} }
+                let closed = connection.closed();
+                pool.put_listener(connection);
+                tokio::select! { () = closed => {}, _ = follow_waiters(pool, watches) => {} }
             }
             Ok(None) => {
                 tracing::debug!("polling, because notifications do not arrive through this connection");
@@ -48,12 +45,40 @@ pub(super) async fn keep_listening(database: Arc<PostgresDatabase>, watches: Arc
     }
 }
 
-/// Listens on a session's channel. Returns `None` if a message from another connection does not arrive.
+/// Starts and stops listening as waiters come and go, until that fails.
+async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> Result<(), StepError> {
+    let mut waiters = watches.waiters.subscribe();
+    loop {
+        drop(waiters.wait_for(|count| *count > 0).await);
+        run_on_listener(pool, &format!("LISTEN lockkeeper_{}", watches.channel)).await?;
+        watches.set_listening(true);
+        while timeout(IDLE_LIMIT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {}
+        watches.set_listening(false);
+        run_on_listener(pool, &format!("UNLISTEN lockkeeper_{}", watches.channel)).await?;
+    }
+}
+
+async fn run_on_listener(pool: &Arc<ConnectionPool>, statement: &str) -> Result<(), StepError> {
+    let (listener, _checkout) = loop {
+        if let Some(taken) = pool.take_listener().await {
+            break taken;
+        }
+        sleep(NO_REPLY_AFTER).await;
+    };
+    execute(&listener.connection, statement).await?;
+    pool.put(listener);
+    Ok(())
+}
+
+async fn execute(connection: &PostgresConnection, statement: &str) -> Result<(), StepError> {
+    within(SLOW_SERVER_LIMIT, &connection.server, connection.execute(statement)).await
+}
+
+/// Opens a connection that can listen. Returns `None` if a message from another connection does not arrive.
 ///
 /// Through a pooler `LISTEN` succeeds, and delivers nothing.
-pub(super) async fn listen(
-    database: &PostgresDatabase,
-    session: i64,
+pub(super) async fn open_listener(
+    pool: &Arc<ConnectionPool>,
     sink: NotificationSink,
 ) -> Result<Option<PostgresConnection>, StepError> {
     let (probe, arrived) = (random_id(), Arc::new(Notify::new()));
@@ -65,16 +90,21 @@ pub(super) async fn listen(
             sink(message);
         }
     };
-    let connection = database.search.connect(Some(Arc::new(receive))).await?;
-    // The probe has its own channel. Otherwise a pooler could pass the session's messages to its other clients.
-    connection.execute(&format!("LISTEN lockkeeper_{probe}")).await?;
-    let sent = database.quick.step::<()>("probe", json!({ "session": probe })).await;
-    let limit = database.search.config.session.options.response_limit;
+    let connection = pool.search.connect(Some(Arc::new(receive))).await?;
+    // The probe has its own channel. Otherwise a pooler could pass the keeper's messages to its other clients.
+    execute(&connection, &format!("LISTEN lockkeeper_{probe}")).await?;
+    let sent = send_probe(pool, probe).await;
+    let limit = connection.config.session.options.response_limit;
     let has_arrived = sent.is_ok() && timeout(limit, arrived.notified()).await.is_ok();
-    connection.execute(&format!("UNLISTEN lockkeeper_{probe}")).await?;
-    sent?;
-    if has_arrived {
-        connection.execute(&format!("LISTEN lockkeeper_{session}")).await?;
-    }
-    Ok(has_arrived.then_some(connection))
+    execute(&connection, &format!("UNLISTEN lockkeeper_{probe}")).await?;
+    sent.map(|()| has_arrived.then_some(connection))
+}
+
+async fn send_probe(pool: &Arc<ConnectionPool>, channel: i64) -> Result<(), StepError> {
+    let (sender, _checkout) = pool.take(false).await?;
+    let statement =
+        format!("SET LOCAL lock_timeout = '1500ms'; SET LOCAL synchronous_commit = off; NOTIFY lockkeeper_{channel}");
+    execute(&sender.connection, &statement).await?;
+    pool.put(sender);
+    Ok(())
 }

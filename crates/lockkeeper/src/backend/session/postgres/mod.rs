@@ -1,21 +1,31 @@
 //! Sessions, entries and watches on PostgreSQL 14 and later, for the [session engine](crate::backend::session).
 //!
-//! The server's half is the SQL in [`crate::postgres`]. Each request calls its one procedure, and keeps no state on the
+//! The server's half is the SQL in [`crate::postgres`]. Each request calls a procedure, and keeps no state on the
 //! connection, so it also works through a pooler.
 
 mod calls;
 mod config;
 mod connection;
+mod copy;
 mod database;
+#[cfg(feature = "doctor")]
+mod diagnosis;
 pub(crate) mod error;
 mod listen;
+mod pool;
+mod primary;
+mod procedure;
+mod removals;
 mod rows;
+mod schema;
 mod session;
 mod transaction;
 mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use futures_util::future::BoxFuture;
 
 #[cfg(all(test, repository))]
 pub(crate) use self::config::OWN_PARAMETERS;
@@ -46,7 +56,11 @@ impl PostgresServers {
 
 impl Ensemble for PostgresServers {
     fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
-        let opening = PostgresSession::open(Arc::clone(&self.database), Arc::clone(&self.clock));
+        let opening = PostgresSession::open(
+            Arc::clone(&self.database),
+            Arc::clone(&self.clock),
+            self.database.pool.search.config.session.session_timeout,
+        );
         Box::pin(async { Ok(Arc::new(opening.await?) as _) })
     }
 
@@ -57,35 +71,11 @@ impl Ensemble for PostgresServers {
         })
     }
 
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.database.pool.close())
+    }
+
     fn round_trips(&self) -> u64 {
-        self.database.search.round_trips.load(Ordering::Relaxed)
-    }
-}
-
-#[cfg(feature = "doctor")]
-impl PostgresServers {
-    pub(crate) fn config(&self) -> &PostgresConfig {
-        &self.database.search.config
-    }
-
-    /// Runs a query on one host, which may be a standby. The query takes the schema's name, and returns one text.
-    pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, crate::engine::StepError> {
-        let (config, host) = (
-            &self.database.search.config,
-            crate::connect::HostSearch::of(std::slice::from_ref(host)),
-        );
-        let connection = connection::PostgresConnection::open(config, host, None, false).await?;
-        let row = connection
-            .query(sql, &[(&config.schema, tokio_postgres::types::Type::TEXT)])
-            .await?;
-        connection::column(&row, 0)
-    }
-
-    /// Whether `LISTEN` succeeds and delivers nothing, as through a pooler.
-    pub(crate) async fn drops_notifications(&self) -> bool {
-        matches!(
-            listen::listen(&self.database, calls::random_id(), Arc::new(|_| {})).await,
-            Ok(None)
-        )
+        self.database.pool.search.round_trips.load(Ordering::Relaxed)
     }
 }

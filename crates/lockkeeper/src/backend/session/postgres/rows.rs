@@ -59,15 +59,34 @@ impl RowKey {
 /// The fields are in the order of `describe` in the schema.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct EntryRow {
-    session: i64,
+    pub(super) session: i64,
     pub(super) id: i64,
     pub(super) owner: String,
-    role: String,
-    position: i64,
-    token: Option<u64>,
-    tokens: Option<u32>,
-    text: Option<String>,
-    ms_left: Option<u64>,
+    pub(super) role: String,
+    pub(super) position: i64,
+    pub(super) token: Option<u64>,
+    pub(super) tokens: Option<u32>,
+    pub(super) text: Option<String>,
+    pub(super) expiry: Option<RowExpiry>,
+    pub(super) age_ms: Option<u64>,
+}
+
+/// The fields are in the order of `expiry` in the schema.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct RowExpiry {
+    pub(super) ms_left: u64,
+    /// The session's latest heartbeat, if the server's clock has stepped back and will not expire it in time.
+    #[serde(default)]
+    pub(super) heartbeat: Option<i64>,
+}
+
+impl From<u64> for RowExpiry {
+    fn from(ms_left: u64) -> Self {
+        Self {
+            ms_left,
+            heartbeat: None,
+        }
+    }
 }
 
 impl EntryRow {
@@ -89,18 +108,24 @@ impl EntryRow {
             position: self.position,
             token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
             text: self.text.as_deref().map(unescape),
-            session: self.ms_left.map(|_| format!("session {}", self.session)),
-            time_left: self.ms_left.map(Duration::from_millis),
+            session: self.expiry.map(|_| format!("session {}", self.session)),
+            time_left: self.expiry.map(|expiry| Duration::from_millis(expiry.ms_left)),
+            // The schema does not note when a reader has stopped waiting.
+            held_for: self
+                .age_ms
+                .filter(|_| role != Some(Role::Reader))
+                .map(Duration::from_millis),
         }
     }
 }
 
 /// The fields are in the order of `snapshots` in the schema.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SnapshotRow {
-    revision: Option<u64>,
-    record: Option<(u64, String)>,
-    entries: Vec<EntryRow>,
+    pub(super) revision: Option<u64>,
+    pub(super) record: Option<(u64, String)>,
+    pub(super) entries: Vec<EntryRow>,
+    pub(super) older_permits: usize,
 }
 
 impl SnapshotRow {
@@ -117,6 +142,7 @@ impl SnapshotRow {
             name: name.clone(),
             revision: self.revision.unwrap_or(0),
             entries,
+            older_permits: self.older_permits,
             record: self.record.map(record),
         }
     }

@@ -7,30 +7,23 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
-use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 
-use super::calls::random_id;
+use super::calls::{CallKind, CallQueue};
 use super::database::{PostgresDatabase, ROWS_PER_PAGE, successor};
 use super::error::{SETTLED, session_gone};
-use super::listen::keep_listening;
+use super::removals::UnflushedRemovals;
 use super::rows::{EntryRow, RowKey, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
-use super::watch::PolledWatches;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lease::whole_milliseconds;
+use crate::base::lock;
 use crate::base::name::Name;
-use crate::base::{lock, task};
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How often one commit removes dead entries and looks again. The excerpt of a long queue shows only some of them.
 const MAX_CLEARINGS: usize = 8;
-
-/// The pause before the next try, if a session is overdue and could not be expired.
-const MIN_WATCH: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct PostgresSession {
@@ -43,31 +36,31 @@ pub(super) struct PostgresSession {
     generation: AtomicU64,
     /// The server refuses the generations below this one. Locked while it is raised.
     settled: tokio::sync::Mutex<u64>,
-    /// The entries whose removal may not be flushed. A crash of the server can restore them.
-    removed: Mutex<HashSet<i64>>,
-    watches: Arc<PolledWatches>,
-    /// Dropping it ends the polling and the listening.
-    _tasks: oneshot::Sender<()>,
+    removed: Mutex<UnflushedRemovals>,
+    /// No other call can delay these.
+    heartbeats: CallQueue,
+    /// The numbers of the last heartbeat that was sent, and of the last that was confirmed.
+    sent_heartbeat: AtomicU64,
+    confirmed_heartbeat: AtomicU64,
+    /// The heartbeat that has last revealed a restore.
+    restored_at: AtomicU64,
 }
 
 impl PostgresSession {
-    pub(super) async fn open(database: Arc<PostgresDatabase>, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
-        let (id, timeout, sent) = (
-            random_id(),
-            database.search.config.session.session_timeout,
+    pub(super) async fn open(
+        database: Arc<PostgresDatabase>,
+        clock: Arc<dyn Clock>,
+        timeout: Duration,
+    ) -> Result<Self, StepError> {
+        let (id, sent) = (
+            database.next_session.fetch_add(1, Ordering::Relaxed),
             Moment::of(&*clock),
         );
-        let request = json!({ "session": id, "ms": whole_milliseconds(timeout) });
-        // The heartbeats have their connection before anything depends on them, in case the server runs out.
-        let expired: Vec<_> = database.heartbeats.step("open", request).await?;
+        let request = json!({ "ms": whole_milliseconds(timeout) });
+        let expired: Vec<_> = database.flushed.step(Some(id), "open", request).await?;
         expired.into_iter().for_each(|session| drop(database.expire(session)));
-        let (watches, (tasks, dropped)) = (Arc::new(PolledWatches::new(id)), oneshot::channel());
-        let polling = Arc::clone(&watches).keep_polling(Arc::clone(&database));
-        let listening = keep_listening(Arc::clone(&database), Arc::clone(&watches), id);
-        task::spawn(&Handle::current(), async move {
-            tokio::select! { () = polling => {}, () = listening => {}, _ = dropped => {} }
-        });
         Ok(Self {
+            heartbeats: CallQueue::new(&database.pool, CallKind::Heartbeat(timeout)),
             database,
             clock,
             id,
@@ -76,8 +69,9 @@ impl PostgresSession {
             generation: AtomicU64::new(0),
             settled: tokio::sync::Mutex::default(),
             removed: Mutex::default(),
-            watches,
-            _tasks: tasks,
+            sent_heartbeat: AtomicU64::new(0),
+            confirmed_heartbeat: AtomicU64::new(0),
+            restored_at: AtomicU64::new(0),
         })
     }
 
@@ -132,9 +126,10 @@ impl PostgresSession {
         for change in changes.iter().filter(|_| reply.is_applied) {
             self.note_removal(&change.remove);
             if change.record.is_some() {
-                self.watches.after_own_change(&escape(change.name.as_str()));
+                self.database.watches.after_own_change(&escape(change.name.as_str()));
             }
         }
+        reply.snapshots.iter().for_each(|row| self.database.time_sessions(row));
         let snapshots = reply.snapshots.into_iter().zip(changes);
         Ok(Committed {
             is_applied: reply.is_applied,
@@ -151,7 +146,9 @@ impl PostgresSession {
             }
         }
         for (&session, entries) in &dead {
-            if session == self.id || self.database.expire(session).wait().await.clone()? {
+            if session == self.id {
+                self.remove(entries).await?;
+            } else if self.database.expire(session).wait().await.clone()? {
                 self.database.remove_for(Some(session), entries).await?;
             }
         }
@@ -160,37 +157,53 @@ impl PostgresSession {
 
     fn is_restored(&self, entry: &Entry) -> bool {
         let (session, id) = RowKey::numbers_of(entry);
-        session == self.id && lock(&self.removed).contains(&id)
+        session == self.id && lock(&self.removed).contains(id)
     }
 
     fn note_removal(&self, entries: &[Entry]) {
         for key in entries.iter().map(RowKey::of) {
-            self.watches.after_own_change(&key.name);
-            lock(&self.removed).extend((key.session == self.id).then_some(key.id));
+            self.database.watches.after_own_change(&key.name);
+            if key.session == self.id {
+                lock(&self.removed).insert(key);
+            }
         }
     }
 
-    /// Lists the entries, and removes the restored ones. It forgets a removal once a flushed listing lacks the entry.
+    /// Looks up the entries that were removed since the last call, and removes again those that a crash has restored.
+    async fn confirm_removals(&self) -> Result<(), StepError> {
+        let removals = lock(&self.removed).to_vec();
+        if !removals.is_empty() {
+            // A backup that has these entries lacks this heartbeat, so its restore is noticed after they are forgotten.
+            self.heartbeat().await?;
+        }
+        for page in removals.chunks(ROWS_PER_PAGE) {
+            let request = json!({ "entries": Vec::from_iter(page.iter().map(|(key, _)| key)) });
+            let missing: HashSet<usize> = self.database.flushed.step(Some(self.id), "missing", request).await?;
+            let mut restored = Vec::new();
+            for (removal, number) in page.iter().zip(1..) {
+                if missing.contains(&number) {
+                    lock(&self.removed).confirm(removal);
+                } else {
+                    restored.push(removal.0.clone());
+                }
+            }
+            self.database.remove_keys(Some(self.id), &restored).await?;
+        }
+        Ok(())
+    }
+
     async fn list_entries(&self) -> Result<Vec<(Name, Entry)>, StepError> {
-        let (mut absent, mut entries, mut after) = (lock(&self.removed).clone(), Vec::new(), (String::new(), 0));
-        let must_flush = !absent.is_empty();
+        let (mut entries, mut after) = (Vec::new(), (String::new(), 0));
         loop {
-            let request = json!({
-                "session": self.id, "owner": after.0, "id": after.1, "limit": ROWS_PER_PAGE, "must_flush": must_flush,
-            });
-            let rows: Vec<(String, EntryRow)> = self.database.queue(must_flush).step("entries", request).await?;
+            let request = json!({ "owner": after.0, "id": after.1, "limit": ROWS_PER_PAGE });
+            let rows: Vec<(String, EntryRow)> = self.database.scans.step(Some(self.id), "entries", request).await?;
             let last = rows.get(ROWS_PER_PAGE - 1).map(|(_, row)| (row.owner.clone(), row.id));
             for (name, row) in rows {
-                absent.remove(&row.id);
                 entries.extend(Name::new(&unescape(&name)).map(|plain| (plain, row.into_entry(&name))));
             }
             let Some(last) = last else { break };
             after = last;
         }
-        let restored = entries.extract_if(.., |(_, entry)| self.is_restored(entry));
-        let restored: Vec<_> = restored.map(|(_, entry)| entry).collect();
-        lock(&self.removed).retain(|id| !absent.contains(id));
-        self.remove(&restored).await?;
         Ok(entries)
     }
 
@@ -200,8 +213,11 @@ impl PostgresSession {
         let mut settled = self.settled.lock().await;
         if *settled <= latest_in_use {
             let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
-            let request = json!({ "session": self.id, "generation": generation });
-            self.database.flushed.step::<()>("settle", request).await?;
+            let request = json!({ "generation": generation });
+            self.database
+                .flushed
+                .step::<()>(Some(self.id), "settle", request)
+                .await?;
             *settled = generation;
         }
         Ok(())
@@ -232,7 +248,7 @@ impl NameAccess for PostgresSession {
     }
 
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
-        Box::pin(async move {
+        self.checked(async move {
             let removed = self.database.remove_for(Some(self.id), entries).await?;
             self.note_removal(entries);
             Ok(removed)
@@ -261,10 +277,24 @@ impl Session for PostgresSession {
         self.checked(self.list_entries())
     }
 
+    /// A listing walks all dead rows of the session, so only a restore from a backup causes one.
+    fn restores(&self) -> SessionFuture<'_, Option<u64>> {
+        self.checked(async {
+            self.confirm_removals().await?;
+            Ok(Some(self.restored_at.load(Ordering::Relaxed)))
+        })
+    }
+
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
         self.checked(async {
-            let (sent, request) = (Moment::of(&*self.clock), json!({ "session": self.id }));
-            let expired: Vec<_> = self.database.heartbeats.step("heartbeat", request).await?;
+            let (sent, number) = (
+                Moment::of(&*self.clock),
+                self.sent_heartbeat.fetch_add(1, Ordering::Relaxed) + 1,
+            );
+            let request = json!({ "number": number, "confirmed": self.confirmed_heartbeat.load(Ordering::Relaxed) });
+            let (restored_at, expired): (_, Vec<_>) = self.heartbeats.step(Some(self.id), "heartbeat", request).await?;
+            self.confirmed_heartbeat.fetch_max(number, Ordering::Relaxed);
+            self.restored_at.fetch_max(restored_at, Ordering::Relaxed);
             for session in expired {
                 self.database.expire(session);
             }
@@ -288,9 +318,8 @@ impl Session for PostgresSession {
             owner,
             name,
         } = RowKey::of(entry);
-        let request =
-            json!({ "session": session, "id": id, "owner": owner, "name": name, "ms": whole_milliseconds(length) });
-        self.checked(self.database.flushed.step("cool_down", request))
+        let request = json!({ "id": id, "owner": owner, "name": name, "ms": whole_milliseconds(length) });
+        self.checked(self.database.flushed.step(Some(session), "cool_down", request))
     }
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
@@ -298,7 +327,7 @@ impl Session for PostgresSession {
             let name = escape(name.as_str());
             Ok(self
                 .database
-                .names(&name, &successor(&name), SHORT_QUEUE + 1)
+                .names(Some(self.id), &name, &successor(&name), SHORT_QUEUE + 1)
                 .await?
                 .len()
                 > SHORT_QUEUE)
@@ -306,23 +335,16 @@ impl Session for PostgresSession {
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        // No server ends a session by itself. So the watch ends when one that it waits for may have run out of time.
-        let awaited = if entries.is_empty() { &seen.entries } else { &entries };
-        let in_sessions = awaited.iter().filter(|entry| entry.role != Role::Cooldown);
-        let time_left = in_sessions.filter_map(|entry| entry.time_left).min();
-        let limit = time_left.map_or(Duration::MAX, |left| left.max(MIN_WATCH));
-        let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
-        Box::pin(async move {
-            // The session polls only for as long as it lives.
-            let _session = self;
-            timeout(limit, watch).await.unwrap_or(Ok(WatchEvent::Changed))
-        })
+        self.database.watch(seen, entries)
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
-            self.database.mark(self.id, true).await?;
-            self.database.purge(self.id).await
+            match self.database.mark(self.id, Some(i64::MAX)).await {
+                Ok(_) => self.database.purge(self.id).await,
+                Err(error) if error == session_gone() => Ok(()),
+                Err(error) => Err(error),
+            }
         })
     }
 }

@@ -1,3 +1,4 @@
 //! Tests of what lies below the engine.
 
 mod contract;
+mod upgrade;

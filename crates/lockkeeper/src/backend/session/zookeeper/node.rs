@@ -81,6 +81,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
         (Owner::from_text(child), role)
     });
     (folder_of(role) == folder).then(|| Entry {
+        held_for: None,
         key: [parent, child].join("/"),
         owner,
         is_foreign,

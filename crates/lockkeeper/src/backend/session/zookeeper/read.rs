@@ -65,6 +65,7 @@ pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u
 
 fn empty_snapshot(name: &Name) -> Snapshot {
     Snapshot {
+        older_permits: 0,
         name: name.clone(),
         revision: 0,
         entries: Vec::new(),

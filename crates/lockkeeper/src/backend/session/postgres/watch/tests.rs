@@ -13,21 +13,34 @@ fn waiter(
 }
 
 fn entry(name: &str, id: i64) -> Entry {
-    let row = json!([7, id, "owner", "mutex", id, id, 1, null, null]);
+    let row = json!([7, id, "owner", "mutex", id, id, 1, null, null, null]);
     serde_json::from_value::<EntryRow>(row).unwrap().into_entry(name)
 }
 
-#[test]
-async fn a_grant_that_overtakes_its_watch_is_kept() {
+#[test(paused)]
+async fn a_notification_that_overtakes_its_watch_starts_a_poll() {
     let watches = Arc::new(PolledWatches::new(7));
-    watches.deliver("a\n2\nowner");
-    watches.deliver("b\n2\nowner");
-    let event = waiter(&watches, "a", 2).now_or_never();
-    assert!(matches!(
-        event,
-        Some(Ok(WatchEvent::FirstRemoved { none_ahead: true, .. }))
-    ));
-    assert!(waiter(&watches, "b", 3).now_or_never().is_none());
+    watches.deliver("2 newer");
+    watches.deliver("1 seen");
+    let mut waiters = ["newer", "seen"].map(|name| Box::pin(waiter(&watches, name, 2)));
+    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+    assert_eq!(watches.take_due().0, [("newer".to_owned(), 0)]);
+}
+
+#[test(paused)]
+async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_notifications() {
+    for (is_listening, holder, expected_ms) in [(true, 1, 1_000), (false, 1, 100), (false, 9, 1_000)] {
+        let (watches, keys) = (Arc::new(PolledWatches::new(7)), [("a".to_owned(), 0)]);
+        watches.set_listening(is_listening);
+        let mut watch = Box::pin(waiter(&watches, "a", 2));
+        assert!((&mut watch).now_or_never().is_none());
+        watches.apply(&keys, &[], &Ok((vec![(Some(1), Some((7, holder)))], HashSet::new())));
+        sleep(Duration::from_secs(25)).await;
+        // The session ahead may have expired, so the waiter reads and watches again.
+        watch.set(waiter(&watches, "a", 2));
+        assert!((&mut watch).now_or_never().is_none());
+        assert_eq!(lock(&watches.table).interval(&keys[0]).as_millis(), expected_ms);
+    }
 }
 
 #[test(paused)]
@@ -37,6 +50,6 @@ async fn a_holder_is_polled_however_many_callers_wait() {
     let mut waiters = Vec::from_iter((0..ROWS_PER_POLL).map(|name| Box::pin(waiter(&watches, &name.to_string(), 2))));
     assert!((&mut holder).now_or_never().is_none());
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
-    sleep(HOLDER_INTERVAL).await;
+    sleep(QUIET_INTERVAL).await;
     assert!(watches.take_due().0.iter().any(|(name, _)| name == "held"));
 }

@@ -14,7 +14,7 @@ use super::{PATIENCE, beating, enqueue, is_busy, lock, mutex, quiet, site};
 use crate::fixture::{soon, spawn};
 
 /// Part of each request that adds the entry of a mutex.
-const ADDITION: &str = r#""role":"mutex""#;
+const ADDITION: &str = ".add_v1(";
 
 /// Without the lock on the name's slot, both would find the count 5.
 #[test(stores, multi_thread)]

@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet};
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::spawn;
 
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
@@ -147,4 +147,24 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     server.restart().await;
     assert!(first < second && second < token().await, "a token has fallen");
     assert!(is_busy(&other, "held").await, "two holders");
+}
+
+/// The keeper has forgotten the removal by then, and only its next heartbeat shows that the session's row is an old one.
+#[test(long, multi_thread)]
+async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
+    let site = site().await;
+    let keeper = lockkeeper::Keeper::connect(&site.url()).await.unwrap();
+    let (_kept, released) = (
+        keeper.mutex("kept").lock().await.unwrap(),
+        keeper.mutex("released").lock().await.unwrap(),
+    );
+    site.sql("CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'released'")
+        .await;
+    released.unlock().await.unwrap();
+    site.wait_for_rows("SELECT max(heartbeat) >= 4 FROM lockkeeper.session", &["t"])
+        .await;
+    site.sql("INSERT INTO lockkeeper.entry TABLE lockkeeper.backup; UPDATE lockkeeper.session SET heartbeat = 0")
+        .await;
+    site.wait_for_rows("SELECT name FROM lockkeeper.holders", &["kept"])
+        .await;
 }

@@ -23,8 +23,8 @@ async fn a_late_heartbeat_revives_no_session() {
     let site = site().await;
     let _guard = lock(&quiet(&site.relayed_url()).await, "a").await;
     let session = site.sql("SELECT id FROM lockkeeper.session").await.remove(0);
-    let heartbeat = format!(r#"CALL lockkeeper.perform('heartbeat', '{{"session": {session}}}', NULL, NULL)"#);
-    assert_eq!(site.sql(&heartbeat).await, ["[]"]);
+    let heartbeat = format!("CALL lockkeeper.perform_v1(NULL, {session}, 'heartbeat', '{{}}', NULL)");
+    assert_eq!(site.sql(&heartbeat).await, ["[0, []]"]);
     die(&site).await;
     assert_eq!(site.sql(&heartbeat).await, [r#""gone""#]);
     assert_eq!(site.sql("TABLE lockkeeper.holders").await, [""; 0]);

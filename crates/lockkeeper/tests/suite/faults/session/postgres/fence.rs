@@ -131,3 +131,32 @@ async fn a_role_needs_only_the_right_to_call_it() {
         .await;
     assert_eq!(fenced(&client, name, 1, "").await, Ok(()));
 }
+
+#[test(stores, multi_thread)]
+async fn pruning_lets_no_stale_token_pass() {
+    const OLD: i64 = 1_600_000_000_000_000;
+    let site = installed().await;
+    let (client, early) = (client(&site).await, client(&site).await);
+    // Its snapshot has neither the row nor the pruning.
+    early.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+    let rows = format!(
+        "SELECT fence('a', {OLD}), fence('counted', 7), fence('huge', {OLD} * 1000), fence('leader', {OLD} - 9);
+        UPDATE fence SET used_at = now() - interval '2 days'; SELECT fence('leader', {OLD} - 9)"
+    );
+    client.sql(&rows).await;
+    assert_eq!(client.sql("SELECT prune_fence('1 day')").await, ["1"]);
+    for client in [&client, &early] {
+        assert_eq!(
+            fenced(client, &site.root, OLD - 1, "").await,
+            Err(STALE.to_owned()),
+            "a stale token"
+        );
+    }
+    let current =
+        format!("SELECT fence('a', {OLD}), fence('leader', {OLD} - 9), fence('new', {OLD} + 1), fence('b', 1)");
+    assert_eq!(attempt(&client, &current).await, Ok(()));
+    assert_eq!(
+        attempt(&client, "SELECT fence('counted', 6)").await,
+        Err(STALE.to_owned())
+    );
+}

@@ -27,9 +27,17 @@ async fn try_connect(url: &str) -> Result<Keeper, Error> {
     Keeper::connect(&with_parameters(url, "connect-limit=20s")).await
 }
 
-/// A keeper that sends no heartbeat during a test.
+/// A keeper that has locked once, so that the schema and its session exist.
+async fn try_start(url: &str) -> Result<Keeper, Error> {
+    let keeper = try_connect(url).await?;
+    let name = format!("start {}", fastrand::u64(..));
+    mutex(&keeper, &name).lock().await?.unlock().await?;
+    Ok(keeper)
+}
+
+/// A [started](try_start) keeper that sends no heartbeat during a test.
 async fn quiet(url: &str) -> Keeper {
-    try_connect(&with_parameters(url, "session-timeout=2h")).await.unwrap()
+    try_start(&with_parameters(url, "session-timeout=2h")).await.unwrap()
 }
 
 /// A keeper with a short session.
@@ -83,10 +91,27 @@ impl Site {
         format!("SELECT {columns} FROM pg_stat_activity WHERE application_name = '{name}' AND {condition}")
     }
 
-    /// A query for the number of the site's connections that listen on the channel of a session.
+    /// Installs the schema with a spy, which shows in `pg_locks` whether a connection listened during its last call.
+    async fn spy_on_listeners(&self) {
+        self.postgres()
+            .sql(&lockkeeper::postgres::schema(&self.root).unwrap())
+            .await;
+        self.sql(
+            "CREATE OR REPLACE FUNCTION lockkeeper.is_isolated() RETURNS boolean LANGUAGE sql AS $$
+                SELECT CASE WHEN EXISTS (SELECT FROM pg_listening_channels())
+                    THEN pg_advisory_lock_shared(1, 1) ELSE pg_advisory_unlock_all() END;
+                SELECT true
+            $$",
+        )
+        .await;
+    }
+
+    /// A query for the number of the site's connections that listen. It needs the [spy](Self::spy_on_listeners).
     fn listeners(&self) -> String {
-        let listens = "state = 'idle' AND query IN (SELECT 'LISTEN lockkeeper_' || id FROM lockkeeper.session)";
-        self.backends("count(*)", listens)
+        self.backends(
+            "count(*)",
+            "pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2)",
+        )
     }
 
     async fn wait_for_rows(&self, query: &str, expected: &[&str]) {

@@ -5,7 +5,7 @@ use lockkeeper::postgres::schema;
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{wait_until, with_parameters};
 
-use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_connect};
+use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_start};
 use crate::fixture::spawn;
 
 #[test(stores, multi_thread)]
@@ -17,7 +17,7 @@ async fn keepers_that_start_at_once_all_succeed() {
     installer.sql(&format!("BEGIN; {}", schema(&site.root).unwrap())).await;
     let start = async |_| {
         let is_only_slow = |error: &Error| error.is_unreachable() || error.to_string().contains("lock timeout");
-        wait_until("a start", PATIENCE, async || match try_connect(&url).await {
+        wait_until("a start", PATIENCE, async || match try_start(&url).await {
             Err(error) if is_only_slow(&error) => Err(error),
             result => Ok(result.unwrap()),
         })
@@ -38,10 +38,10 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     site.sql(&format!("CREATE ROLE {role} LOGIN")).await;
     let url = site.url().replace("postgres@", &format!("{role}@"));
     let command = format!("`lockkeeper schema {role}`");
-    assert_refused(try_connect(&url).await, Refusal::Permission, &command);
+    assert_refused(try_start(&url).await, Refusal::Permission, &command);
 
     site.postgres().sql(&schema(role).unwrap()).await;
-    let message = try_connect(&url).await.unwrap_err().to_string();
+    let message = try_start(&url).await.unwrap_err().to_string();
     let grants = &message[message.find("GRANT").expect(&message)..=message.rfind(';').unwrap()];
     site.sql(grants).await;
     let keeper = quiet(&url).await;
@@ -52,17 +52,36 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
 }
 
 #[test(stores, multi_thread)]
-async fn a_schema_of_an_unknown_version_stays_untouched() {
+async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
     let site = site().await;
     site.postgres().sql(&schema(&site.root).unwrap()).await;
-    site.sql("CREATE OR REPLACE FUNCTION lockkeeper.version() RETURNS integer LANGUAGE sql RETURN 2")
+    site.sql("ALTER FUNCTION lockkeeper.version_1 RENAME TO version_2")
         .await;
-    assert_refused(try_connect(&site.url()).await, Refusal::Unsupported, "has version 2");
+    assert_refused(
+        Keeper::connect(&site.url()).await,
+        Refusal::Unsupported,
+        "version 2 or later",
+    );
     let lazy = Keeper::connect_lazy(&site.url()).unwrap();
-    assert_refused(lazy.mutex("a").try_lock().await, Refusal::Unsupported, "has version 2");
+    assert_refused(
+        lazy.mutex("a").try_lock().await,
+        Refusal::Unsupported,
+        "version 2 or later",
+    );
     site.postgres().sql(&schema(&site.root).unwrap()).await;
-    let state = "SELECT lockkeeper.version(), count(*) FROM lockkeeper.session";
-    assert_eq!(site.sql(state).await, ["2|0"]);
+    let state = "SELECT to_regproc('lockkeeper.version_1'), count(*) FROM lockkeeper.session";
+    assert_eq!(site.sql(state).await, ["|0"]);
+}
+
+#[test(stores, multi_thread)]
+async fn installing_leaves_the_settings_of_a_migration_as_they_were() {
+    let site = site().await;
+    let (before, after) = (
+        "SET LOCAL search_path = app; SET LOCAL lock_timeout = '1h'",
+        "SHOW search_path; SHOW lock_timeout",
+    );
+    let migration = format!("{before};\n{}{after}", schema(&site.root).unwrap());
+    assert_eq!(site.postgres().sql(&migration).await, ["app", "1h"]);
 }
 
 #[test(stores, multi_thread)]
@@ -198,8 +217,51 @@ async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
         SELECT 1, n, n, false, n, 'a', 'mutex' FROM generate_series(1, 1000) n",
     )
     .await;
-    let read = r#"SELECT FROM lockkeeper.finish((NULL, NULL, '[{"name": "a", "owners": ["500"]}]', false), 1, NULL);
+    let read = r#"SELECT FROM lockkeeper.finish(NULL, 1, (NULL, NULL, '[{"name": "a", "owners": ["500"]}]', false));
         SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_xact_user_tables WHERE relid = 'lockkeeper.entry'::regclass"#;
     let rows: u32 = site.sql(read).await.pop().unwrap().parse().unwrap();
     assert!((17..50).contains(&rows), "{rows}");
+}
+
+#[test(stores, multi_thread)]
+async fn the_age_of_a_hold_counts_from_its_grant() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    site.sql("UPDATE lockkeeper.entry SET since = since - interval '1h'")
+        .await;
+    let hours = async || {
+        holder.inspect("a").await.unwrap().holders[0]
+            .held_for
+            .unwrap()
+            .as_secs()
+            / 3_600
+    };
+    assert_eq!(hours().await, 1);
+    guard.unlock().await.unwrap();
+    let _guard = waiter.await.unwrap().unwrap();
+    assert_eq!(hours().await, 0);
+}
+
+#[test(wire, multi_thread)]
+async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let pool = |keeper: &Keeper| {
+        keeper
+            .semaphore("pool")
+            .permits(60)
+            .lease(lockkeeper::Lease::renewed(HOUR))
+    };
+    let _many = pool(&holder).acquire_many(50).await.unwrap();
+    let counts = "SELECT cardinality(entries), older FROM lockkeeper.count_permits('pool', 1, '{}')";
+    assert_eq!(site.sql(counts).await, ["1|49"]);
+    let tries = join_all((0..20).map(async |_| pool(&other).try_acquire().await)).await;
+    assert_eq!(tries.iter().flatten().count(), 10, "two holders of a permit, or none");
+    site.relay.hold();
+    site.sql(
+        "UPDATE lockkeeper.session SET expires_at = now() WHERE id = (SELECT session FROM lockkeeper.head('pool', true, 1))",
+    )
+    .await;
+    drop(pool(&other).try_acquire_many(50).await.unwrap());
 }

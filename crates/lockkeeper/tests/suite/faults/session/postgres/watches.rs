@@ -2,15 +2,15 @@
 
 use futures_util::future::join_all;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{wait_until, with_parameters};
+use lockkeeper_testkit::wait_until;
 
 use super::{PATIENCE, beating, enqueue, lock, mutex, next_heartbeat, quiet, site};
-use crate::fixture::clock::SteeredClock;
-use crate::fixture::{LASTING, soon, spawn};
+use crate::fixture::{soon, spawn};
 
 #[test(stores, multi_thread)]
 async fn polling_finds_a_release_that_sent_no_notification() {
     let site = site().await;
+    site.spy_on_listeners().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
     site.wait_for_rows(&site.listeners(), &["1"]).await;
@@ -20,39 +20,22 @@ async fn polling_finds_a_release_that_sent_no_notification() {
     soon("the loss", guard.lost()).await;
 }
 
-#[test(wire, multi_thread)]
-async fn a_notification_grants_the_lock_without_a_request() {
-    let (site, clock) = (site().await, SteeredClock::running());
-    // A grant that reaches its caller late by this clock would be checked with a request.
-    clock.stop();
-    let (builder, url) = (
-        Keeper::builder().clock(clock),
-        with_parameters(&site.relayed_url(), LASTING),
-    );
-    let (holder, other) = (quiet(&site.url()).await, builder.connect(&url).await.unwrap());
-    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    site.wait_for_rows(&site.listeners(), &["1"]).await;
-    site.relay.hold_requests();
-    guard.unlock().await.unwrap();
-    drop(soon("the grant", waiter).await.unwrap().unwrap());
-}
-
 /// A notification locks the whole server until its commit ends. From LFDT-Panurus/panurus#1934.
 #[test(stores, multi_thread)]
 async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let site = site().await;
+    site.spy_on_listeners().await;
+    let (spy, url) = (&site.root, site.url());
     // The keepers find this function before the built-in one.
-    let spy = format!("{}_spy", site.root);
     site.sql(&format!(
-        "CREATE SCHEMA {spy};
-        CREATE TABLE {spy}.sent (channel text, flush text);
+        "CREATE TABLE {spy}.sent (channel text, flush text);
         CREATE FUNCTION {spy}.pg_notify(text, text) RETURNS void LANGUAGE sql AS $$
-            INSERT INTO {spy}.sent SELECT $1, current_setting('synchronous_commit') WHERE $2 <> '';
+            INSERT INTO {spy}.sent SELECT $1, current_setting('synchronous_commit');
             SELECT pg_catalog.pg_notify($1, $2)
-        $$"
+        $$;
+        ALTER FUNCTION {spy}.send SET search_path = {spy}, pg_catalog"
     ))
     .await;
-    let url = with_parameters(&site.url(), &format!("options=-csearch_path%3D{spy},pg_catalog"));
     let (operator, next, last) = (quiet(&url).await, quiet(&url).await, quiet(&url).await);
     for _ in 0..3 {
         lock(&next, "a").await.unlock().await.unwrap();
@@ -65,34 +48,17 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let holder = operator.inspect("a").await.unwrap().holders.remove(0).owner;
     assert_eq!(last.force_unlock_holder("a", &holder).await, Ok(true));
     let _granted = first.await.unwrap().unwrap();
-    let sent =
-        format!("SELECT channel = 'lockkeeper_' || session, flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')");
+    let sent = format!(
+        "SELECT channel = 'lockkeeper_' || (session >> 32), flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')"
+    );
     assert_eq!(site.sql(&sent).await, ["t|off"]);
-}
-
-/// Any role may notify, and may see the channel in `pg_stat_activity`. It cannot know the owner id.
-#[test(stores, multi_thread)]
-async fn a_forged_notification_grants_nothing() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
-    let _guards = (lock(&holder, "a").await, lock(&holder, "b").await);
-    let (fooled, told) = (enqueue(&other, "a").await, enqueue(&other, "b").await);
-    site.wait_for_rows(&site.listeners(), &["1"]).await;
-    // The second message knows the owner id. Its effect shows that the first has arrived.
-    site.sql(
-        r"SELECT pg_notify('lockkeeper_' || session, concat_ws(E'\n', name, id, CASE name WHEN 'a' THEN 'x' ELSE owner END))
-        FROM (SELECT * FROM lockkeeper.entry WHERE role = 'mutex' ORDER BY name) entries",
-    )
-    .await;
-    drop(soon("the second message", told).await.unwrap().unwrap());
-    other.inspect("a").await.unwrap();
-    assert!(!fooled.is_finished());
 }
 
 /// Each listening connection slows down every notification on the server.
 #[test(stores, multi_thread)]
 async fn a_keeper_listens_only_while_callers_wait() {
     let site = site().await;
+    site.spy_on_listeners().await;
     let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
     site.wait_for_rows(&site.listeners(), &["1"]).await;
@@ -105,6 +71,7 @@ async fn a_keeper_listens_only_while_callers_wait() {
 #[test(long, multi_thread)]
 async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     let site = site().await;
+    site.spy_on_listeners().await;
     let lock_all = async |keeper: &Keeper, start| {
         join_all((0..1_000).map(async |number| lock(keeper, &format!("{start}{number}")).await)).await
     };

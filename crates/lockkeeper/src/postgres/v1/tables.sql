@@ -1,12 +1,17 @@
-CREATE FUNCTION lockkeeper.version() RETURNS integer LANGUAGE sql RETURN 1;
-
--- One row for each keeper. A session that was found expired gets the time 'epoch', for good.
+-- A session that was found expired gets the time 'epoch', for good.
 CREATE TABLE lockkeeper.session (
+    -- The upper 32 bits are the channel on which its keeper listens.
     id bigint PRIMARY KEY,
     timeout interval NOT NULL,
     expires_at timestamptz NOT NULL,
     -- Commits of an older generation are refused.
-    generation bigint NOT NULL DEFAULT 0
+    generation bigint NOT NULL DEFAULT 0,
+    -- The number of the latest heartbeat.
+    heartbeat bigint NOT NULL DEFAULT 0,
+    -- The latest heartbeat that found a confirmed one undone, as after a restore from a backup.
+    restored_at bigint NOT NULL DEFAULT 0,
+    -- Each commit locks the row's keys. So a change of the generation waits for running commits, and a heartbeat does not.
+    UNIQUE (id, generation)
 ) WITH (fillfactor = 50);
 
 -- One row for each holder and waiter. It counts until it is deleted, also if its session has expired.
@@ -19,6 +24,8 @@ CREATE TABLE lockkeeper.entry (
     -- The first of `tokens` consecutive fencing tokens.
     token bigint,
     since timestamptz NOT NULL DEFAULT statement_timestamp(),
+    -- When an exclusive entry that had to wait became the first.
+    granted_at timestamptz,
     cooldown_until timestamptz,
     tokens integer,
     -- Whether the role is 'reader' or 'permit'.
@@ -27,8 +34,10 @@ CREATE TABLE lockkeeper.entry (
     name text COLLATE "C" NOT NULL,
     role text NOT NULL,
     text text,
+    -- The channels of keepers that wait for this entry's removal, and have no entry themselves.
+    observers integer[],
     PRIMARY KEY (session, owner, id)
-);
+) WITH (vacuum_truncate = off);
 CREATE INDEX ON lockkeeper.entry (name, is_shared, position);
 
 -- The state of a semaphore, a latch or a barrier. If it has a session, it ends with that.
@@ -41,16 +50,11 @@ CREATE TABLE lockkeeper.record (
 CREATE INDEX ON lockkeeper.record (session) WHERE session IS NOT NULL;
 
 -- The numbers that the last change in a slot has used. They follow the clock, in microseconds.
+-- The row's lock makes the changes of a name commit in the order of their numbers.
 CREATE TABLE lockkeeper.counter (
     slot integer PRIMARY KEY,
     first bigint NOT NULL,
     last bigint NOT NULL
-) WITH (fillfactor = 50);
-
--- The highest token that a transaction has presented for each name.
-CREATE TABLE lockkeeper.fence (
-    name text COLLATE "C" PRIMARY KEY,
-    token bigint NOT NULL
 ) WITH (fillfactor = 50);
 
 -- Who holds and who waits, in the order of each queue. `since` is when the caller joined the queue.
@@ -76,26 +80,3 @@ LEFT JOIN lockkeeper.entry p ON p.session = e.session AND p.role = 'process' AND
 WHERE e.role <> 'process' AND coalesce(e.cooldown_until, s.expires_at) > statement_timestamp()
 WINDOW queue AS (PARTITION BY e.name)
 ORDER BY e.name, e.position;
-
--- Fails with SQLSTATE LK001 if a transaction with a higher token has committed. Otherwise the name's row stays locked
--- until this transaction ends, and the server ends the connection if it is idle for `idle_limit_ms` before that.
-CREATE FUNCTION lockkeeper.fence(name text, token bigint, idle_limit_ms bigint DEFAULT 30000) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
-DECLARE
-    idle_limit interval := current_setting('idle_in_transaction_session_timeout');
-BEGIN
-    IF name IS NULL OR token IS NULL OR (idle_limit_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, a token, and an idle limit of at least 1 ms';
-    END IF;
-    IF idle_limit = '0' OR idle_limit > idle_limit_ms * interval '1 ms' THEN
-        PERFORM set_config('idle_in_transaction_session_timeout', idle_limit_ms::text, true);
-    END IF;
-    INSERT INTO lockkeeper.fence AS stored VALUES (name, token)
-    ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token WHERE stored.token <= excluded.token;
-    IF NOT FOUND THEN
-        RAISE 'the token % for "%" is stale: a later holder has already written', token, name USING ERRCODE = 'LK001';
-    END IF;
-END $$;
--- One huge token would block a name.
-REVOKE ALL ON FUNCTION lockkeeper.fence FROM PUBLIC;

@@ -1,13 +1,19 @@
 //! The request of the step `transact`, which carries the transactions of several callers.
 
-use std::collections::{HashMap, HashSet};
+mod typed;
+
+use std::collections::HashMap;
 use std::mem::take;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::typed::TypedProcedure;
 use super::error::malformed_reply;
+use super::procedure::ProcedureCall;
 use super::rows::{APPLICANT, RowKey, SnapshotRow, escape};
-use crate::backend::session::snapshot::{Entry, Role};
+use super::schema::SchemaUse;
+use crate::backend::session::snapshot::Role;
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
 use crate::engine::StepError;
 
@@ -100,13 +106,20 @@ pub(super) struct TransactReply {
     pub(super) snapshots: Vec<SnapshotRow>,
 }
 
+/// A procedure's reply, and what it has read afterwards.
 #[derive(Deserialize)]
-struct TransactRows {
-    refused_calls: Vec<usize>,
-    /// The session, the id and the owner of each removed entry.
-    removed: Option<HashSet<(i64, i64, String)>>,
-    #[serde(default)]
+struct TransactRows<T> {
+    reply: T,
     snapshots: Vec<SnapshotRow>,
+}
+
+fn parse<T: DeserializeOwned>(text: &str) -> Result<(T, Vec<SnapshotRow>), StepError> {
+    let parsed = if text.starts_with('{') {
+        serde_json::from_str(text).map(|TransactRows { reply, snapshots }| (reply, snapshots))
+    } else {
+        serde_json::from_str(text).map(|reply| (reply, Vec::new()))
+    };
+    parsed.map_err(malformed_reply)
 }
 
 const fn first_call<T>(row: T) -> CallRow<T> {
@@ -115,9 +128,9 @@ const fn first_call<T>(row: T) -> CallRow<T> {
 
 impl TransactRequest {
     /// Removes entries without a condition.
-    pub(super) fn removing(session: Option<i64>, entries: &[Entry]) -> Self {
+    pub(super) fn removing(session: Option<i64>, keys: &[RowKey]) -> Self {
         let mut request = Self::of(session, &[], || 0);
-        entries.iter().for_each(|entry| request.remove(RowKey::of(entry)));
+        keys.iter().for_each(|key| request.remove(key.clone()));
         request
     }
 
@@ -205,6 +218,8 @@ pub(super) struct TransactBatch {
     writers: HashMap<String, usize>,
     /// For each call, the indices of its reads. Equal reads are sent once.
     reads: Vec<Vec<usize>>,
+    /// The typed procedure that serves all of the calls.
+    typed: Option<TypedProcedure>,
 }
 
 impl TransactBatch {
@@ -226,6 +241,7 @@ impl TransactBatch {
             all.extend(rows.into_iter().map(|CallRow { row, .. }| CallRow { call, row }));
         }
         let (own, call) = (&mut self.request, self.reads.len());
+        self.typed = TypedProcedure::of(&next).filter(|typed| call == 0 || self.typed == Some(*typed));
         for CallRow { row, .. } in &mut next.additions {
             row.turn = self.writers.get(&row.name).copied().unwrap_or(0);
             own.turns = own.turns.max(row.turn + 1);
@@ -253,28 +269,41 @@ impl TransactBatch {
         self.reads.push(next.reads.into_iter().map(index).collect());
     }
 
-    pub(super) fn encode(&mut self) -> String {
-        self.request.locks.extend(self.writers.drain().map(|(name, _)| name));
-        serde_json::to_string(&self.request).expect("the request has only strings and numbers")
+    pub(super) fn encode(&mut self) -> ProcedureCall {
+        let request = &mut self.request;
+        if let Some(typed) = self.typed {
+            return typed.call(request);
+        }
+        request.locks.extend(self.writers.drain().map(|(name, _)| name));
+        let text = serde_json::to_string(request).expect("the request has only strings and numbers");
+        let mut call = ProcedureCall::step(request.session, "transact", text);
+        if request.session.is_none() && request.is_read() {
+            call.purpose = SchemaUse::Look;
+        }
+        call
     }
 
     /// Returns one reply for each call.
     pub(super) fn decode(self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
-        let rows: TransactRows = serde_json::from_str(reply).map_err(malformed_reply)?;
-        if rows.snapshots.len() != self.request.reads.len() {
+        let ((refused_calls, removed), snapshots): ((Vec<usize>, Vec<usize>), _) = match self.typed {
+            Some(TypedProcedure::Add) => {
+                let (numbers, snapshots): (Vec<_>, _) = parse(reply)?;
+                return typed::added(self.request, &numbers, snapshots);
+            }
+            Some(TypedProcedure::Remove) => ((Vec::new(), parse(reply)?.0), Vec::new()),
+            None => parse(reply)?,
+        };
+        if snapshots.len() != self.request.reads.len() {
             return Err(malformed_reply("a snapshot is missing"));
         }
         let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
-            is_applied: !rows.refused_calls.contains(&call),
+            is_applied: !refused_calls.contains(&call),
             removed: 0,
-            snapshots: reads.iter().map(|&read| rows.snapshots[read].clone()).collect(),
+            snapshots: reads.iter().map(|&read| snapshots[read].clone()).collect(),
         };
         let mut replies = Vec::from_iter(self.reads.iter().enumerate().map(reply));
-        // An entry that several calls remove counts for the first.
-        let mut removed = rows.removed.unwrap_or_default();
-        for CallRow { call, row } in self.request.removals {
-            let (reply, key) = (&mut replies[call], row.key);
-            reply.removed += usize::from(reply.is_applied && removed.remove(&(key.session, key.id, key.owner)));
+        for (removal, number) in self.request.removals.iter().zip(1..) {
+            replies[removal.call].removed += usize::from(removed.contains(&number));
         }
         Ok(replies)
     }

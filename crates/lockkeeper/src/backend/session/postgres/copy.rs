@@ -1,0 +1,85 @@
+//! Reads the tables without running anything that the schema's owner has written.
+//!
+//! A `SELECT` can run a view, a row policy or the function of an index, and a check beforehand would race with the
+//! owner. `COPY` of a table has no plan, refuses a view, and needs only the right to read. It cannot filter, so
+//! concurrent calls share one copy.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio_postgres::binary_copy::BinaryCopyOutRow;
+use tokio_postgres::types::{FromSql, Type};
+
+use super::connection::PostgresConnection;
+use super::error::malformed_reply;
+use super::rows::{EntryRow, SnapshotRow};
+use super::schema::SchemaFacts;
+use crate::base::lease::whole_milliseconds;
+use crate::engine::StepError;
+
+/// What lies under each escaped name, at one instant. It has no revisions.
+pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
+
+const SESSION: [(&str, Type); 2] = [("id", Type::INT8), ("expires_at", Type::TIMESTAMPTZ)];
+
+const RECORD: [(&str, Type); 3] = [("name", Type::TEXT), ("version", Type::INT8), ("text", Type::TEXT)];
+
+const ENTRY: [(&str, Type); 12] = [
+    ("name", Type::TEXT),
+    ("session", Type::INT8),
+    ("id", Type::INT8),
+    ("owner", Type::TEXT),
+    ("role", Type::TEXT),
+    ("position", Type::INT8),
+    ("token", Type::INT8),
+    ("tokens", Type::INT4),
+    ("text", Type::TEXT),
+    ("cooldown_until", Type::TIMESTAMPTZ),
+    ("granted_at", Type::TIMESTAMPTZ),
+    ("since", Type::TIMESTAMPTZ),
+];
+
+/// After an error, the connection may still be in the transaction.
+pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<TableCopy, StepError> {
+    let mut names = TableCopy::new();
+    if SchemaFacts::read(connection).await?.versions.is_empty() {
+        return Ok(names);
+    }
+    connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    // With row security off, a policy that could hide a holder is an error.
+    let start = "SET LOCAL row_security = off; SET LOCAL idle_in_transaction_session_timeout = '10s'; \
+        SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
+    let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
+    let ms = |from, to: SystemTime| whole_milliseconds(to.duration_since(from).unwrap_or_default());
+    let mut ends = HashMap::<i64, SystemTime>::new();
+    for row in connection.copy("session", &SESSION).await? {
+        ends.insert(field(&row, 0)?, field(&row, 1)?);
+    }
+    for row in connection.copy("record", &RECORD).await? {
+        let record = (field::<i64>(&row, 1)?.cast_unsigned(), field(&row, 2)?);
+        names.entry(field(&row, 0)?).or_default().record = Some(record);
+    }
+    for row in connection.copy("entry", &ENTRY).await? {
+        let session = field(&row, 1)?;
+        let end = field::<Option<_>>(&row, 9)?.or_else(|| ends.get(&session).copied());
+        let start = field::<Option<_>>(&row, 10)?.unwrap_or(field(&row, 11)?);
+        names.entry(field(&row, 0)?).or_default().entries.push(EntryRow {
+            session,
+            id: field(&row, 2)?,
+            owner: field(&row, 3)?,
+            role: field(&row, 4)?,
+            position: field(&row, 5)?,
+            token: field::<Option<_>>(&row, 6)?.map(i64::cast_unsigned),
+            tokens: field::<Option<_>>(&row, 7)?.map(i32::cast_unsigned),
+            text: field(&row, 8)?,
+            expiry: Some(end.map_or(0, |end| ms(now, end)).into()),
+            age_ms: Some(ms(start, now)),
+        });
+    }
+    connection.execute("ROLLBACK").await?;
+    Ok(names)
+}
+
+fn field<'a, T: FromSql<'a>>(row: &'a BinaryCopyOutRow, index: usize) -> Result<T, StepError> {
+    row.try_get(index).map_err(malformed_reply)
+}

@@ -1,0 +1,67 @@
+//! What the doctor asks of the servers.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::connection::{PostgresConnection, ServerMode};
+use super::error::{rights_advice, within};
+use super::listen::open_listener;
+use super::schema::{SchemaFacts, SchemaUse};
+use super::{PostgresConfig, PostgresServers};
+use crate::connect::HostSearch;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
+
+impl PostgresServers {
+    pub(crate) fn config(&self) -> &PostgresConfig {
+        &self.database.pool.search.config
+    }
+
+    /// Runs a query on one host, which may be a standby. It has `$1` for the schema's name, and returns JSON.
+    pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, StepError> {
+        let (options, name) = (&self.config().session.options, &self.config().schema);
+        let connection = self.connect(std::slice::from_ref(host), ServerMode::Standby).await?;
+        let sql = sql.replace("$1", &format!("'{name}'::text"));
+        let found = within(
+            options.response_limit,
+            &connection.server,
+            connection.query::<Value>(&sql),
+        )
+        .await;
+        found.map(|value| value.to_string())
+    }
+
+    /// Why this role may not open a session without installing or upgrading the schema.
+    pub(crate) async fn obstacle(&self) -> Option<StepError> {
+        let session = &self.config().session;
+        let checked = async {
+            let connection = self.connect(&session.members, ServerMode::Writable).await?;
+            let facts = within(
+                session.options.response_limit,
+                &connection.server,
+                SchemaFacts::read(&connection),
+            );
+            let facts = facts.await?;
+            if facts.distrust.is_none() && !(facts.is_current() && facts.may_write) {
+                let detail = format!("{}: {}", connection.server, rights_advice(self.config()));
+                return Err(StepError::none(Cause::Refused(Refusal::Permission, detail)));
+            }
+            facts.allow(SchemaUse::Change, &connection.server)
+        };
+        checked.await.err()
+    }
+
+    async fn connect(&self, hosts: &[(String, u16)], mode: ServerMode) -> Result<PostgresConnection, StepError> {
+        let search = HostSearch {
+            limit: self.config().session.options.connect_limit,
+            ..HostSearch::of(hosts)
+        };
+        self.database.pool.search.open(search, None, mode).await
+    }
+
+    /// Whether `LISTEN` succeeds and delivers nothing, as through a pooler.
+    pub(crate) async fn drops_notifications(&self) -> bool {
+        matches!(open_listener(&self.database.pool, Arc::new(|_| {})).await, Ok(None))
+    }
+}

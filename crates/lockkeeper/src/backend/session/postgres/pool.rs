@@ -1,0 +1,281 @@
+//! The connections of one keeper: up to four under load, one while it is quiet, and none while it sends nothing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::mem::take;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::connection::PostgresConnection;
+use super::primary::PrimarySearch;
+use super::schema::SchemaFacts;
+use crate::base::backoff::Backoff;
+use crate::base::{lock, task};
+use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+
+const MAX_CONNECTIONS: usize = 4;
+
+/// How long an unused connection stays open.
+const IDLE_LIMIT: Duration = Duration::from_secs(10);
+
+/// Another connection is opened once calls have waited for this long in all, within [`WAIT_WINDOW`].
+const WAIT_BUDGET: Duration = Duration::from_millis(100);
+const WAIT_WINDOW: Duration = Duration::from_secs(1);
+
+/// The place of the connection that receives notifications. It is used first, so it is the last to close.
+const LISTENER: u64 = 0;
+
+pub(super) struct ConnectionPool {
+    pub(super) search: PrimarySearch,
+    state: Mutex<PoolState>,
+    /// Callers get connections in the order of their arrival, so no lane starves the heartbeats on a full server.
+    turn: tokio::sync::Mutex<()>,
+    changed: Notify,
+}
+
+struct PoolState {
+    /// By place, which is the order of opening.
+    idle: BTreeMap<u64, PooledConnection>,
+    last_place: u64,
+    in_use: usize,
+    is_connecting: bool,
+    /// When the last attempt to connect failed, and why.
+    failure: Option<(Instant, StepError)>,
+    backoff: Backoff,
+    connect_after: Instant,
+    /// The start of the current window, and how long calls have waited in it.
+    waited: (Instant, Duration),
+    is_closing_idle: bool,
+}
+
+pub(super) struct PooledConnection {
+    pub(super) connection: PostgresConnection,
+    pub(super) schema: Option<SchemaFacts>,
+    /// Whether a heartbeat was confirmed here. Heartbeats stay, even if a newer connection has found another server.
+    pub(super) has_confirmed: bool,
+    place: u64,
+    idle_since: Instant,
+    /// Whether another connection has failed since its last use. They usually fail together.
+    is_suspect: bool,
+}
+
+/// Counts a connection as in use.
+pub(super) struct PoolCheckout<'a>(&'a ConnectionPool);
+
+impl Drop for PoolCheckout<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.state).in_use -= 1;
+        self.0.changed.notify_waiters();
+    }
+}
+
+impl fmt::Debug for ConnectionPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionPool").finish_non_exhaustive()
+    }
+}
+
+impl ConnectionPool {
+    pub(super) fn new(search: PrimarySearch) -> Self {
+        let state = PoolState {
+            idle: BTreeMap::new(),
+            last_place: LISTENER,
+            in_use: 0,
+            is_connecting: false,
+            failure: None,
+            backoff: Backoff::reconnecting(),
+            connect_after: Instant::now(),
+            waited: (Instant::now(), Duration::ZERO),
+            is_closing_idle: false,
+        };
+        Self {
+            search,
+            state: Mutex::new(state),
+            turn: tokio::sync::Mutex::default(),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Returns the first connection that is free or new. A slow attempt to connect outlives the call, and serves the next.
+    pub(super) async fn take(
+        self: &Arc<Self>,
+        is_heartbeat: bool,
+    ) -> Result<(PooledConnection, PoolCheckout<'_>), StepError> {
+        let (asked, config) = (Instant::now(), &self.search.config.session);
+        let waiting = async {
+            let _turn = self.turn.lock().await;
+            loop {
+                let changed = pin!(self.changed.notified());
+                if let Some(result) = self.try_take(asked, is_heartbeat) {
+                    return result.map(|connection| (connection, PoolCheckout(self)));
+                }
+                drop(timeout(WAIT_BUDGET, changed).await);
+            }
+        };
+        let limit = config.options.connect_limit;
+        timeout(limit, waiting).await.unwrap_or_else(|_| {
+            let silence = || Cause::no_reply("connection", config.servers(), limit);
+            Err(StepError::none(self.search.last_refusal().unwrap_or_else(silence)))
+        })
+    }
+
+    fn try_take(self: &Arc<Self>, asked: Instant, is_heartbeat: bool) -> Option<Result<PooledConnection, StepError>> {
+        let (state, waited) = (&mut *lock(&self.state), asked.elapsed());
+        if state.waited.0.elapsed() > WAIT_WINDOW {
+            state.waited = (Instant::now(), Duration::ZERO);
+        }
+        let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
+        let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
+        (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
+        let accepts_suspect = failure.is_some() || waited >= NO_REPLY_AFTER;
+        let is_usable =
+            |idle: &&PooledConnection| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect);
+        let best = state
+            .idle
+            .values()
+            .filter(is_usable)
+            .min_by_key(|idle| (idle.is_suspect, is_current(idle)));
+        if let Some(place) = best.map(|idle| idle.place) {
+            state.in_use += 1;
+            if !state.is_connecting && state.idle[&place].schema.is_some() {
+                state.waited.1 += waited;
+            }
+            return state.idle.remove(&place).map(Ok);
+        }
+        if let Some((_, error)) = failure {
+            return (state.in_use == 0).then(|| Err(error.clone()));
+        }
+        let is_needed = state.in_use == 0 || state.waited.1 + waited >= WAIT_BUDGET;
+        if is_needed && !state.is_connecting && state.in_use < MAX_CONNECTIONS {
+            (state.is_connecting, state.waited.1) = (true, Duration::ZERO);
+            task::spawn(&Handle::current(), Arc::clone(self).connect(state.connect_after));
+        }
+        None
+    }
+
+    async fn connect(self: Arc<Self>, after: Instant) {
+        if after > Instant::now() {
+            sleep_until(after).await;
+        }
+        let (opened, mut state) = (self.search.connect(None).await, lock(&self.state));
+        state.is_connecting = false;
+        match opened {
+            Ok(connection) => {
+                state.idle.retain(|_, idle| !idle.is_suspect);
+                state.last_place += 1;
+                let place = state.last_place;
+                self.keep(&mut state, PooledConnection::new(connection, place));
+            }
+            Err(error) => {
+                state.failure = Some((Instant::now(), error));
+                state.connect_after = Instant::now() + state.backoff.next();
+                self.changed.notify_waiters();
+            }
+        }
+    }
+
+    /// Takes back a connection whose request was answered.
+    pub(super) fn put(self: &Arc<Self>, connection: PooledConnection) {
+        let mut state = lock(&self.state);
+        if state
+            .failure
+            .as_ref()
+            .is_none_or(|(time, _)| time.elapsed() > IDLE_LIMIT)
+        {
+            state.backoff.reset();
+        }
+        self.keep(&mut state, connection);
+    }
+
+    /// Notes that a connection has failed, so that the next call prefers a new one.
+    pub(super) fn note_failure(&self) {
+        let mut state = lock(&self.state);
+        state.connect_after = Instant::now() + state.backoff.next();
+        state.idle.values_mut().for_each(|idle| idle.is_suspect = true);
+    }
+
+    /// Adds the connection that receives notifications. It replaces the idle ones to the same server.
+    pub(super) fn put_listener(self: &Arc<Self>, connection: PostgresConnection) {
+        let mut state = lock(&self.state);
+        state
+            .idle
+            .retain(|_, idle| idle.connection.started != connection.started);
+        self.keep(&mut state, PooledConnection::new(connection, LISTENER));
+    }
+
+    /// Returns the connection that receives notifications, unless it stays in use for a while or has closed.
+    pub(super) async fn take_listener(&self) -> Option<(PooledConnection, PoolCheckout<'_>)> {
+        let _turn = self.turn.lock().await;
+        let changed = pin!(self.changed.notified());
+        if !lock(&self.state).idle.contains_key(&LISTENER) {
+            drop(timeout(WAIT_BUDGET, changed).await);
+        }
+        let mut state = lock(&self.state);
+        let listener = state.idle.remove(&LISTENER)?;
+        state.in_use += 1;
+        Some((listener, PoolCheckout(self)))
+    }
+
+    fn keep(self: &Arc<Self>, state: &mut PoolState, mut connection: PooledConnection) {
+        (connection.idle_since, connection.is_suspect) = (Instant::now(), false);
+        state.idle.insert(connection.place, connection);
+        if state.idle.len() > MAX_CONNECTIONS {
+            state.idle.pop_last();
+        }
+        if !std::mem::replace(&mut state.is_closing_idle, true) {
+            task::spawn(&Handle::current(), Self::close_idle(Arc::downgrade(self)));
+        }
+        self.changed.notify_waiters();
+    }
+
+    async fn close_idle(this: Weak<Self>) {
+        loop {
+            sleep(IDLE_LIMIT / 5).await;
+            let Some(this) = this.upgrade() else { return };
+            let mut state = lock(&this.state);
+            state.idle.retain(|_, idle| idle.idle_since.elapsed() < IDLE_LIMIT);
+            if state.idle.is_empty() {
+                state.is_closing_idle = false;
+                return;
+            }
+        }
+    }
+
+    /// Ends the connections, so that the server does not count them as abandoned when the process exits.
+    pub(super) async fn close(&self) {
+        let closing = async {
+            loop {
+                let changed = pin!(self.changed.notified());
+                let (idle, is_busy) = {
+                    let mut state = lock(&self.state);
+                    (take(&mut state.idle), state.in_use > 0 || state.is_connecting)
+                };
+                join_all(idle.into_values().map(|idle| idle.connection.close())).await;
+                if !is_busy {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        drop(timeout(NO_REPLY_AFTER, closing).await);
+    }
+}
+
+impl PooledConnection {
+    fn new(connection: PostgresConnection, place: u64) -> Self {
+        Self {
+            connection,
+            schema: None,
+            has_confirmed: false,
+            place,
+            idle_since: Instant::now(),
+            is_suspect: false,
+        }
+    }
+}

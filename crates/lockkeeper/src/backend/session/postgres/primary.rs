@@ -1,0 +1,119 @@
+//! The search for the primary among the hosts of a URL.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::timeout;
+
+use super::config::PostgresConfig;
+use super::connection::{NotificationSink, PostgresConnection, ServerMode};
+use crate::base::lock;
+use crate::connect::{HostAddress, HostSearch};
+use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::error::Refusal;
+
+/// How long a login or a request goes on after its caller has given up. The server may only be slow.
+pub(super) const SLOW_SERVER_LIMIT: Duration = Duration::from_secs(30);
+
+/// Opens the connections of one keeper.
+#[derive(Debug)]
+pub(super) struct PrimarySearch {
+    pub(super) config: Arc<PostgresConfig>,
+    pub(super) round_trips: AtomicU64,
+    /// When the current server was started, which identifies it even behind a proxy. Only a flush reveals a deposed
+    /// primary, so all connections follow the latest new connection or confirmed heartbeat.
+    current: AtomicU64,
+    /// The address of the current server, and whether a flush has failed there.
+    last_used: Mutex<Option<(HostAddress, bool)>>,
+    last_refusal: Mutex<Option<Cause>>,
+}
+
+impl PrimarySearch {
+    pub(super) fn new(config: PostgresConfig) -> Self {
+        Self {
+            config: Arc::new(config),
+            round_trips: AtomicU64::new(0),
+            current: AtomicU64::new(0),
+            last_used: Mutex::default(),
+            last_refusal: Mutex::default(),
+        }
+    }
+
+    /// Connects to a server that accepts writes, or else to a primary that can only be read.
+    pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
+        let (last_used, session) = (lock(&self.last_used).clone(), &self.config.session);
+        let failed = last_used.as_ref().filter(|(_, has_failed)| *has_failed);
+        let search = || HostSearch {
+            previous: failed.map(|(address, _)| address),
+            first: last_used.as_ref().map_or(0, |(address, _)| address.index),
+            limit: SLOW_SERVER_LIMIT.max(session.options.connect_limit),
+            ..HostSearch::of(&session.members)
+        };
+        let mut opened = self.open(search(), sink.as_ref(), ServerMode::Writable).await;
+        if opened
+            .as_ref()
+            .is_err_and(|error| matches!(error.cause, Cause::Refused(Refusal::ReadOnly, _)))
+        {
+            opened = self.open(search(), sink.as_ref(), ServerMode::ReadOnly).await;
+        }
+        opened.inspect(|connection| self.follow(connection))
+    }
+
+    /// Connects to the first of the hosts that responds, and has at least this mode.
+    pub(super) async fn open(
+        &self,
+        search: HostSearch<'_>,
+        sink: Option<&NotificationSink>,
+        mode: ServerMode,
+    ) -> Result<PostgresConnection, StepError> {
+        *lock(&self.last_refusal) = None;
+        let attempt = move |address| async move {
+            let opened = PostgresConnection::open(&self.config, address, sink, mode).await;
+            *lock(&self.last_refusal) = opened.as_ref().err().map(|error| error.cause.clone());
+            opened.map_err(|error| StepError::none(error.cause))
+        };
+        let (host, limit) = (&search.hosts[0].0, search.limit);
+        if host.starts_with('/') {
+            let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, limit)));
+            return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
+        }
+        let repeat_after = self.config.session.options.connect_limit;
+        let search = HostSearch {
+            stagger: NO_REPLY_AFTER.min(repeat_after / 4),
+            repeat_after,
+            ..search
+        };
+        search.run(|address| attempt(Some(address)).boxed()).await
+    }
+
+    /// Why the latest attempt of the latest search has failed. Other hosts may still be silent.
+    pub(super) fn last_refusal(&self) -> Option<Cause> {
+        lock(&self.last_refusal).clone()
+    }
+
+    /// Makes a server the current one, because it has confirmed a flush.
+    pub(super) async fn confirm(&self, connection: &mut PostgresConnection) {
+        // A connection to a pooler outlives the server behind it.
+        if self.is_current(connection) || connection.check_server(ServerMode::Writable).await.is_ok() {
+            self.follow(connection);
+        }
+    }
+
+    fn follow(&self, connection: &PostgresConnection) {
+        *lock(&self.last_used) = connection.address.clone().map(|address| (address, false));
+        self.current.store(connection.started, Ordering::Relaxed);
+    }
+
+    /// Makes the next search try the server with this starting time last, unless another is already in use.
+    pub(super) fn avoid(&self, started: u64) {
+        if let Some((_, has_failed)) = &mut *lock(&self.last_used) {
+            *has_failed |= self.current.load(Ordering::Relaxed) == started;
+        }
+    }
+
+    pub(super) fn is_current(&self, connection: &PostgresConnection) -> bool {
+        self.current.load(Ordering::Relaxed) == connection.started
+    }
+}

@@ -1,0 +1,72 @@
+//! One call of a procedure in `procedures.sql`.
+
+use tokio_postgres::types::{ToSql, Type};
+
+use super::connection::PostgresConnection;
+use super::error::{SETTLED, session_gone};
+use super::schema::SchemaUse;
+use crate::engine::StepError;
+
+/// The steps that run in the background, and do not count as round trips.
+const UNCOUNTED_STEPS: [&str; 4] = ["heartbeat", "entries", "missing", "poll"];
+
+#[derive(Debug)]
+pub(super) struct ProcedureCall {
+    procedure: &'static str,
+    /// The arguments between the lane and the reply.
+    arguments: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
+    pub(super) purpose: SchemaUse,
+    pub(super) is_counted: bool,
+}
+
+impl ProcedureCall {
+    pub(super) fn new(procedure: &'static str, session: Option<i64>) -> Self {
+        Self {
+            procedure,
+            arguments: vec![(Box::new(session), Type::INT8)],
+            purpose: SchemaUse::Change,
+            is_counted: true,
+        }
+    }
+
+    /// A step of the general procedure, with its request in JSON.
+    pub(super) fn step(session: Option<i64>, step: &'static str, request: String) -> Self {
+        Self {
+            purpose: match step {
+                "open" => SchemaUse::Install,
+                "list" if session.is_none() => SchemaUse::Look,
+                _ => SchemaUse::Change,
+            },
+            is_counted: !UNCOUNTED_STEPS.contains(&step),
+            ..Self::new("perform_v1", session)
+                .with(step, Type::TEXT)
+                .with(request, Type::TEXT)
+        }
+    }
+
+    pub(super) fn with(mut self, argument: impl ToSql + Send + Sync + 'static, its_type: Type) -> Self {
+        self.arguments.push((Box::new(argument), its_type));
+        self
+    }
+
+    /// Returns the reply, in JSON.
+    pub(super) async fn run(&self, connection: &PostgresConnection, lane: Option<i64>) -> Result<String, StepError> {
+        let mut values: Vec<(&(dyn ToSql + Sync), _)> = vec![(&lane, Type::INT8)];
+        values.extend(
+            self.arguments
+                .iter()
+                .map(|(value, its_type)| (&**value as _, its_type.clone())),
+        );
+        let places = String::from_iter((1..=values.len()).map(|number| format!("${number}, ")));
+        let statement = format!(
+            "CALL {}.{}({places}NULL)",
+            connection.config.quoted_schema, self.procedure
+        );
+        let reply = connection.call(&statement, &values).await?;
+        match reply.as_deref() {
+            Some("\"gone\"") => Err(session_gone()),
+            Some("\"settled\"") => Err(SETTLED),
+            _ => Ok(reply.unwrap_or_else(|| "null".to_owned())),
+        }
+    }
+}

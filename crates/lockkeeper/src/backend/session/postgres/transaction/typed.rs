@@ -1,0 +1,98 @@
+//! The typed procedures for groups that only lock or only unlock. They cost the server a fraction of `transact`.
+
+use tokio_postgres::types::Type;
+
+use super::{AdditionRow, CallRow, ConditionRow, TransactReply, TransactRequest};
+use crate::backend::session::postgres::error::malformed_reply;
+use crate::backend::session::postgres::procedure::ProcedureCall;
+use crate::backend::session::postgres::rows::{EntryRow, SnapshotRow};
+use crate::engine::StepError;
+
+/// The roles whose tokens are fixed when their entries are added.
+const EXCLUSIVE_ROLES: [&str; 3] = ["mutex", "job", "candidate"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TypedProcedure {
+    Add,
+    Remove,
+}
+
+impl TypedProcedure {
+    /// The procedure that can perform the request of one call.
+    pub(super) fn of(request: &TransactRequest) -> Option<Self> {
+        let is_hint = |condition: &CallRow<_>| matches!(condition.row, ConditionRow::Empty { .. });
+        let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
+        match (&request.additions[..], &request.reads[..]) {
+            _ if request.is_durable || request.must_flush || !request.conditions.iter().all(is_hint) => None,
+            ([], []) if !request.removals.is_empty() => Some(Self::Remove),
+            ([CallRow { row, .. }], [read]) if is_lock(row.role) && row.position.is_none() => {
+                (read.owners.as_ref()?.last() == Some(&row.owner)).then_some(Self::Add)
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn call(self, request: &TransactRequest) -> ProcedureCall {
+        fn column<R, T>(rows: &[CallRow<R>], value: impl Fn(&R) -> T) -> Vec<T> {
+            rows.iter().map(|row| value(&row.row)).collect()
+        }
+        let (added, removed) = (&request.additions, &request.removals);
+        let if_empty = (0..added.len()).map(|call| request.conditions.iter().any(|condition| condition.call == call));
+        match self {
+            Self::Add => ProcedureCall::new("add_v1", request.session)
+                .with(request.generation.map(u64::cast_signed), Type::INT8)
+                .with(column(added, |row| row.name.clone()), Type::TEXT_ARRAY)
+                .with(column(added, |row| row.owner.clone()), Type::TEXT_ARRAY)
+                .with(column(added, |row| row.id), Type::INT8_ARRAY)
+                .with(column(added, |row| row.role), Type::TEXT_ARRAY)
+                .with(column(added, |row| row.text.clone()), Type::TEXT_ARRAY)
+                .with(Vec::from_iter(if_empty), Type::BOOL_ARRAY),
+            Self::Remove => ProcedureCall::new("remove_v1", request.session)
+                .with(column(removed, |row| row.name.clone()), Type::TEXT_ARRAY)
+                .with(column(removed, |row| row.key.owner.clone()), Type::TEXT_ARRAY)
+                .with(column(removed, |row| row.key.id), Type::INT8_ARRAY),
+        }
+    }
+}
+
+/// Decodes the reply of `add_entries`, which has snapshots only for the names that were not empty.
+pub(super) fn added(
+    request: TransactRequest,
+    numbers: &[u64],
+    snapshots: Vec<SnapshotRow>,
+) -> Result<Vec<TransactReply>, StepError> {
+    let (session, mut snapshots) = (request.session.unwrap_or_default(), snapshots.into_iter());
+    let reply = |CallRow { call, row }| {
+        let (first, count) = (*numbers.get(2 * call)?, *numbers.get(2 * call + 1)?);
+        let snapshot = match first {
+            0 => snapshots.next()?,
+            _ => SnapshotRow {
+                revision: Some(first.checked_add(count)? - 1),
+                entries: vec![stored(session, row, first, count)],
+                ..SnapshotRow::default()
+            },
+        };
+        Some(TransactReply {
+            is_applied: count > 0,
+            removed: 0,
+            snapshots: vec![snapshot],
+        })
+    };
+    let replies: Option<_> = request.additions.into_iter().map(reply).collect();
+    replies.ok_or_else(|| malformed_reply("an entry is missing"))
+}
+
+fn stored(session: i64, row: AdditionRow, first: u64, count: u64) -> EntryRow {
+    EntryRow {
+        session,
+        id: row.id,
+        owner: row.owner,
+        role: row.role.to_owned(),
+        position: first.cast_signed(),
+        token: EXCLUSIVE_ROLES.contains(&row.role).then_some(first),
+        tokens: count.try_into().ok(),
+        text: row.text,
+        expiry: None,
+        age_ms: None,
+    }
+}

@@ -1,0 +1,167 @@
+//! Which names are watched, and when each is polled next.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::backend::session::contender::ReplySender;
+use crate::backend::session::postgres::rows::RowKey;
+use crate::backend::session::store::WatchEvent;
+use crate::engine::StepError;
+
+/// The interval for holders, and for waiters in a queue that stands still.
+pub(super) const QUIET_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The shortest interval with notifications. Without them, it is the longest for the next waiter.
+const WAITER_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Without notifications, the shortest intervals for the next waiter of a moving queue, and for those behind it.
+const NEXT_INTERVAL: Duration = Duration::from_millis(2);
+const MOVING_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The shortest interval for the names whose watches have no entries, for each such watch.
+const INTERVAL_PER_OBSERVER: Duration = Duration::from_micros(500);
+
+/// Only this many of a name's waiters are polled. The others cannot go on before them.
+const POLLED_PER_NAME: usize = 64;
+
+/// The session and the id of an entry.
+pub(super) type EntryNumbers = (i64, i64);
+
+/// An escaped name, and the number of a holder's watch. All waiters of a name share the number 0.
+pub(super) type PolledKey = (String, u64);
+
+/// The position of the watch's own entry, and the number of the watch.
+pub(super) type WatchKey = (i64, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct WatchTable {
+    pub(super) last_number: u64,
+    pub(super) is_listening: bool,
+    /// The number of watches without entries.
+    pub(super) observers: u32,
+    pub(super) names: HashMap<PolledKey, PolledName>,
+    /// When the waiters are due, and the holders.
+    pub(super) schedules: [BTreeSet<(Instant, PolledKey)>; 2],
+    /// The waiters' watches that were dropped without an event, by name.
+    pub(super) interrupted: HashMap<String, InterruptedWatch>,
+    /// The revision and the name of the latest notifications.
+    pub(super) messages: VecDeque<(u64, String)>,
+}
+
+#[derive(Debug)]
+pub(super) struct PolledName {
+    pub(super) watches: BTreeMap<WatchKey, PolledWatch>,
+    /// `None` while a poll is in flight, unless another is wanted after it.
+    pub(super) due: Option<Instant>,
+    pub(super) holder: Option<EntryNumbers>,
+    /// When the holder last changed, or a watch started on a changed name.
+    pub(super) moved: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct InterruptedWatch {
+    pub(super) ahead: Option<EntryNumbers>,
+    pub(super) holder: Option<EntryNumbers>,
+    pub(super) moved: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct PolledWatch {
+    /// For a waiter, the entry ahead and then its own. Without entries, the watch ends when the revision changes.
+    pub(super) entries: Vec<RowKey>,
+    pub(super) revision: u64,
+    pub(super) is_waiting: bool,
+    pub(super) event: ReplySender<WatchEvent>,
+}
+
+impl WatchTable {
+    pub(super) fn unschedule(&mut self, key: &PolledKey) {
+        if let Some(due) = self.names.get_mut(key).and_then(|name| name.due.take()) {
+            self.schedules[usize::from(key.1 > 0)].remove(&(due, key.clone()));
+        }
+    }
+
+    /// Polls the name after `pause` at the latest. Returns whether no other name is due before it.
+    pub(super) fn poll_within(&mut self, key: &PolledKey, pause: Duration) -> bool {
+        let due = Instant::now() + pause;
+        if self
+            .names
+            .get(key)
+            .is_none_or(|name| name.due.is_some_and(|earlier| earlier <= due))
+        {
+            return false;
+        }
+        self.unschedule(key);
+        self.names
+            .get_mut(key)
+            .into_iter()
+            .for_each(|name| name.due = Some(due));
+        self.schedules[usize::from(key.1 > 0)].insert((due, key.clone()));
+        self.next_due() == Some(due)
+    }
+
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        self.schedules
+            .iter()
+            .filter_map(|schedule| Some(schedule.first()?.0))
+            .min()
+    }
+
+    pub(super) fn interval(&self, key: &PolledKey) -> Duration {
+        let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
+            return QUIET_INTERVAL;
+        };
+        let is_only_observed = name.watches.range((1, 0)..).next().is_none();
+        let least = INTERVAL_PER_OBSERVER * if is_only_observed { self.observers } else { 0 };
+        let ahead = name.watches.values().next().and_then(|watch| watch.entries.first());
+        let is_next = name.holder.zip(ahead).map(|(holder, ahead)| holder == ahead.numbers());
+        let (shortest, longest) = match is_next {
+            _ if self.is_listening => (WAITER_INTERVAL, QUIET_INTERVAL),
+            Some(true) => (NEXT_INTERVAL, WAITER_INTERVAL),
+            Some(false) => (MOVING_INTERVAL, QUIET_INTERVAL),
+            None => (NEXT_INTERVAL, QUIET_INTERVAL),
+        };
+        (name.moved.elapsed() / 8).clamp(shortest, longest).max(least)
+    }
+
+    /// The names that have a watch without entries. The poll asks for a notification about their first entry.
+    pub(super) fn observed<'a>(&self, keys: &'a [PolledKey]) -> Vec<&'a str> {
+        let is_observed = |name: &PolledName| self.is_listening && name.watches.range(..(1, 0)).next().is_some();
+        let observed = keys.iter().filter(|key| self.names.get(*key).is_some_and(is_observed));
+        observed.map(|key| &*key.0).collect()
+    }
+
+    /// Ends those of the name's first watches that have an event. Returns whether there were any.
+    pub(super) fn end_watches(
+        &mut self,
+        key: &PolledKey,
+        event: impl Fn(&PolledWatch) -> Option<Result<WatchEvent, StepError>>,
+    ) -> bool {
+        let Some(name) = self.names.get_mut(key) else {
+            return false;
+        };
+        let first = name.first_watches();
+        let ended = Vec::from_iter(first.filter_map(|(key, watch)| Some((*key, event(watch)?))));
+        let has_ended = !ended.is_empty();
+        for (key, event) in ended {
+            drop(name.watches.remove(&key).map(|watch| watch.event.send(event)));
+        }
+        has_ended
+    }
+}
+
+impl PolledName {
+    /// The watches without entries, which have position 0, and the first of the others.
+    pub(super) fn first_watches(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
+        let with_entries = self.watches.range((1, 0)..).take(POLLED_PER_NAME);
+        self.watches.range(..(1, 0)).chain(with_entries)
+    }
+}
+
+impl PolledWatch {
+    pub(super) fn own_entry(&self) -> Option<&RowKey> {
+        self.entries.last().filter(|_| self.is_waiting)
+    }
+}

@@ -1,0 +1,89 @@
+//! Upgrades PostgreSQL's schema to made-up versions, while clients of the current one use it.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use lockkeeper_testkit::{PostgresServer, wait_until};
+
+use crate::postgres::{MIGRATIONS, script};
+use crate::{Error, HoldState, Keeper, Lease, Refusal};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Adds columns and a procedure, and changes a function that the old procedures call.
+const VERSION_2: &str = "ALTER TABLE lockkeeper.session ADD COLUMN region text;
+    ALTER TABLE lockkeeper.entry ADD COLUMN priority integer NOT NULL DEFAULT 0;
+    CREATE PROCEDURE lockkeeper.perform_v2() LANGUAGE sql AS '';
+    CREATE SEQUENCE lockkeeper.calls;
+    CREATE OR REPLACE FUNCTION lockkeeper.is_isolated() RETURNS boolean LANGUAGE sql
+        RETURN nextval('lockkeeper.calls') > 0;";
+
+/// Retires the clients of version 1.
+const VERSION_3: &str =
+    "DROP ROUTINE lockkeeper.version_1, lockkeeper.perform_v1, lockkeeper.add_v1, lockkeeper.remove_v1;";
+
+#[test(wire, multi_thread)]
+async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired() {
+    let (server, name) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
+    let (relay, client) = (server.relay(), server.client().await);
+    let url = format!(
+        "{}?lockkeeper-schema={name}&connect-limit=30s",
+        PostgresServer::url_of(&[relay.address()])
+    );
+    let mutex = |keeper: &Keeper| keeper.mutex("a").lease(Lease::renewed(HOUR)).wait(PATIENCE);
+    let upgrade = async |migrations: &[&[&str]]| {
+        let statement = script(&name, migrations).unwrap();
+        wait_until("the upgrade", PATIENCE, async || client.try_sql(&statement).await).await;
+    };
+    let (holder, other) = (
+        Keeper::connect(&url).await.unwrap(),
+        Keeper::connect(&url).await.unwrap(),
+    );
+    let (guard, wanted) = (mutex(&holder).lock().await.unwrap(), mutex(&other));
+    let mut waiter = tokio::spawn(async move { wanted.lock().await });
+    server
+        .wait_for_rows(&format!("SELECT state FROM {name}.holders"), &["holding", "waiting"])
+        .await;
+    // Its reply comes after that for the waiter's entry.
+    other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    let queue = format!("SELECT state, token FROM {name}.holders");
+    let before = server.sql(&queue).await;
+
+    upgrade(&[MIGRATIONS[0], &[VERSION_2]]).await;
+    // An older script undoes nothing.
+    upgrade(&MIGRATIONS).await;
+    guard.extend(HOUR).await.unwrap();
+    other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    relay.cut();
+    wait_until("a new connection", PATIENCE, async || guard.extend(HOUR).await).await;
+    let newcomer = Keeper::connect(&url).await.unwrap();
+    assert!(
+        matches!(mutex(&newcomer).try_lock().await, Err(Error::Busy { .. })),
+        "two holders"
+    );
+    assert!((&mut waiter).now_or_never().is_none(), "two holders");
+    assert_eq!((server.sql(&queue).await, guard.state()), (before, HoldState::Held));
+    assert_eq!(server.sql(&format!("SELECT is_called FROM {name}.calls")).await, ["t"]);
+    guard.unlock().await.unwrap();
+    waiter.await.unwrap().unwrap().unlock().await.unwrap();
+
+    upgrade(&[MIGRATIONS[0], &[VERSION_2], &[VERSION_3]]).await;
+    for error in [
+        mutex(&holder).lock().await.unwrap_err(),
+        Keeper::connect(&url).await.unwrap_err(),
+    ] {
+        let is_refused = matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::Unsupported,
+                ..
+            }
+        );
+        assert!(
+            is_refused && error.to_string().contains("upgrade Lockkeeper"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,47 @@
+-- Creates or upgrades Lockkeeper's schema. The database's owner may then use it. Any other role needs:
+-- {grants}
+DO $install$
+DECLARE
+    old_path pg_catalog.text := pg_catalog.current_setting('search_path');
+    old_timeout pg_catalog.text := pg_catalog.current_setting('lock_timeout');
+    state pg_catalog.record;
+    installed pg_catalog.int4;
+    publication pg_catalog.text;
+BEGIN
+PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+PERFORM pg_advisory_xact_lock(hashtextextended('lockkeeper: installing {name}', 0));
+-- Keepers would queue behind an upgrade that waits for a table, as during a dump.
+PERFORM set_config('lock_timeout', '1500ms', true);
+SELECT * INTO state FROM (
+{survey}) survey;
+installed := coalesce(state.versions[cardinality(state.versions)], 0);
+
+IF installed < {version} THEN
+    IF state.distrust IS NOT NULL THEN
+        RAISE USING ERRCODE = 'LK003', MESSAGE = state.distrust;
+    ELSIF installed = 0 AND state.has_tables THEN
+        RAISE duplicate_table USING MESSAGE = 'the schema {name} has the tables of another application';
+    END IF;
+    publication := (SELECT min(pubname::text) FROM pg_publication WHERE puballtables);
+    publication := coalesce(publication, (SELECT min(pubname::text) FROM pg_publication_tables WHERE schemaname = '{name}'));
+    IF publication IS NULL AND to_regclass('pg_publication_namespace') IS NOT NULL THEN
+        SELECT pubname INTO publication FROM pg_publication p, pg_publication_namespace, pg_namespace n
+        WHERE p.oid = pnpubid AND n.oid = pnnspid AND nspname = '{name}';
+    END IF;
+    IF publication IS NOT NULL AND current_setting('lockkeeper.subscribers_ready', true) IS DISTINCT FROM 'on' THEN
+        RAISE USING ERRCODE = 'LK004', MESSAGE = format(
+            'the publication %I would send the new tables of the schema {name} to subscribers that lack them, which stops '
+            'their replication; run the SQL of `lockkeeper schema {name}` on each subscriber, and then here after '
+            'SET lockkeeper.subscribers_ready = on', publication);
+    END IF;
+    -- IF NOT EXISTS would need the right to create a schema even if it exists.
+    IF NOT state.has_schema THEN
+        CREATE SCHEMA {quoted};
+    END IF;
+END IF;
+{migrations}
+IF installed < {version} THEN
+    {owner_grants}
+END IF;
+PERFORM set_config('lock_timeout', old_timeout, true), set_config('search_path', old_path, true);
+END $install$;

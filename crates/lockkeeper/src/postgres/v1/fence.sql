@@ -1,0 +1,68 @@
+-- The highest token that a transaction has presented for each name.
+CREATE TABLE lockkeeper.fence (
+    name text COLLATE "C" PRIMARY KEY,
+    token bigint NOT NULL,
+    used_at timestamptz NOT NULL DEFAULT statement_timestamp()
+) WITH (fillfactor = 80);
+
+-- The highest token that was pruned. Unlike a row, a sequence is also current for a transaction with an old snapshot.
+CREATE SEQUENCE lockkeeper.fence_floor;
+
+-- Whether a token is a time in microseconds. Only such tokens can be compared between names and between servers.
+CREATE FUNCTION lockkeeper.follows_clock(token bigint) RETURNS boolean LANGUAGE sql IMMUTABLE
+RETURN token >= 1500000000000000;
+
+-- Fails with SQLSTATE LK001 if a transaction with a higher token has committed. Otherwise the name's row stays locked
+-- until this transaction ends, and the server ends the connection if it is idle for `idle_limit_ms` before that.
+CREATE FUNCTION lockkeeper.fence(name text, token bigint, idle_limit_ms bigint DEFAULT 30000) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    idle_limit interval := current_setting('idle_in_transaction_session_timeout');
+    is_current boolean;
+BEGIN
+    IF name IS NULL OR token IS NULL OR (idle_limit_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, a token, and an idle limit of at least 1 ms';
+    END IF;
+    IF idle_limit = '0' OR idle_limit > idle_limit_ms * interval '1 ms' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', idle_limit_ms::text, true);
+    END IF;
+    INSERT INTO lockkeeper.fence AS stored VALUES (name, token)
+    ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at
+    WHERE stored.token <= excluded.token
+    -- A row without `xmax` is new, and may replace a pruned one.
+    RETURNING stored.xmax <> 0 OR NOT lockkeeper.follows_clock(token)
+        OR token >= (SELECT last_value FROM lockkeeper.fence_floor) INTO is_current;
+    IF is_current IS NOT TRUE THEN
+        RAISE 'the token % for "%" is stale: a later holder has written, or the token was pruned', token, name
+            USING ERRCODE = 'LK001';
+    END IF;
+END $$;
+-- One huge token would block a name.
+REVOKE ALL ON FUNCTION lockkeeper.fence FROM PUBLIC;
+
+-- Deletes up to `max_rows` rows that no transaction has used for the given time, and returns their number. From then on,
+-- a name without a row refuses the tokens below the highest deleted one. So no stale token ever passes.
+CREATE FUNCTION lockkeeper.prune_fence(unused_for interval, max_rows integer DEFAULT 100000) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    cutoff timestamptz := statement_timestamp() - unused_for;
+    highest bigint;
+    pruned bigint;
+BEGIN
+    IF (unused_for >= '0') IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'prune_fence needs a time that is longer than any hold';
+    END IF;
+    -- Otherwise two callers could lower the floor. It does not block `fence`.
+    LOCK TABLE lockkeeper.fence IN SHARE UPDATE EXCLUSIVE MODE;
+    WITH deleted AS (
+        DELETE FROM lockkeeper.fence WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM lockkeeper.fence
+            WHERE used_at < cutoff AND lockkeeper.follows_clock(token) AND token < date_part('epoch', cutoff) * 1000000
+            LIMIT max_rows FOR UPDATE SKIP LOCKED
+        )) RETURNING token
+    )
+    SELECT count(*), max(token) INTO pruned, highest FROM deleted;
+    PERFORM setval('lockkeeper.fence_floor', greatest(last_value, highest)) FROM lockkeeper.fence_floor;
+    RETURN pruned;
+END $$;

@@ -1,0 +1,138 @@
+-- Reading the queues. Each lookup is a subquery of its own, because the tables look empty to the planner.
+-- Starting a statement costs more than running it, so functions are called in assignments, which need no statement.
+
+CREATE FUNCTION lockkeeper.slot(name text) RETURNS integer LANGUAGE sql IMMUTABLE RETURN hashtext(name) & 1023;
+
+CREATE FUNCTION lockkeeper.head(name text, is_shared boolean, count integer) RETURNS SETOF lockkeeper.entry
+LANGUAGE sql STABLE AS $$
+    SELECT * FROM lockkeeper.entry e WHERE e.name = $1 AND e.is_shared = $2 ORDER BY e.position LIMIT $3
+$$;
+
+-- The entry that holds a mutex, a job lock or an election.
+CREATE FUNCTION lockkeeper.exclusive_holder(name text) RETURNS SETOF lockkeeper.entry LANGUAGE sql STABLE AS $$
+    SELECT * FROM lockkeeper.head($1, false, 1) e
+    WHERE e.role IN ('mutex', 'job', 'candidate')
+        AND coalesce((SELECT s.position > e.position FROM lockkeeper.head($1, true, 1) s), true)
+$$;
+
+-- Milliseconds, rounded up. Zero for a time in the past, and for NULL.
+CREATE FUNCTION lockkeeper.ms_until(moment timestamptz) RETURNS bigint LANGUAGE sql STABLE
+RETURN greatest(0, ceil(1000 * date_part('epoch', moment - statement_timestamp())));
+
+-- The milliseconds that a session has left. After a step back of the clock, its end lies further ahead than its timeout.
+-- Then they count from now, and the number of its latest heartbeat follows.
+CREATE FUNCTION lockkeeper.expiry(session_id bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    s record;
+BEGIN
+    SELECT expires_at, timeout, heartbeat INTO s FROM lockkeeper.session WHERE id = session_id;
+    IF s.expires_at > clock_timestamp() + s.timeout THEN
+        RETURN ARRAY[lockkeeper.ms_until(statement_timestamp() + s.timeout), s.heartbeat];
+    END IF;
+    RETURN ARRAY[lockkeeper.ms_until(s.expires_at)];
+END $$;
+
+-- An entry as clients read it. It has no expiry in the reader's own session, and an age only for a reader without one.
+CREATE FUNCTION lockkeeper.describe(e lockkeeper.entry, reader bigint) RETURNS json LANGUAGE sql STABLE AS $$
+    SELECT json_build_array(e.session, e.id, e.owner, e.role, e.position, e.token, e.tokens, e.text, CASE
+        WHEN e.role = 'cooldown' THEN ARRAY[lockkeeper.ms_until(e.cooldown_until)]
+        WHEN e.session IS DISTINCT FROM reader THEN lockkeeper.expiry(e.session)
+    END, CASE WHEN reader IS NULL THEN
+        greatest(0, 1000 * date_part('epoch', statement_timestamp() - coalesce(e.granted_at, e.since)))::bigint
+    END)
+$$;
+
+CREATE FUNCTION lockkeeper.owned(name text, session bigint, owners text[]) RETURNS SETOF lockkeeper.entry
+LANGUAGE sql STABLE AS $$
+    SELECT e.* FROM unnest($3) one_owner,
+        LATERAL (SELECT * FROM lockkeeper.entry e WHERE e.session = $2 AND e.owner = one_owner OFFSET 0) e
+    WHERE e.name = $1
+$$;
+
+-- The entries of the owners. Of the shared entries, and of the others, also the first three and the last ahead of each
+-- of the owners'. Some may appear twice.
+CREATE FUNCTION lockkeeper.excerpt(wanted text, reader bigint, owners text[]) RETURNS lockkeeper.entry[]
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    own lockkeeper.entry[] := ARRAY(SELECT e FROM lockkeeper.owned(wanted, reader, owners) e);
+    entries lockkeeper.entry[] := own;
+    first lockkeeper.entry[];
+    one lockkeeper.entry;
+    shared boolean;
+BEGIN
+    FOREACH shared IN ARRAY '{false, true}'::boolean[] LOOP
+        first := ARRAY(SELECT e FROM lockkeeper.head(wanted, shared, 3) e);
+        entries := entries || first;
+        CONTINUE WHEN cardinality(first) < 3;
+        FOREACH one IN ARRAY own LOOP
+            entries := entries || ARRAY(
+                SELECT e FROM lockkeeper.entry e WHERE name = wanted AND is_shared = shared AND position < one.position
+                ORDER BY position DESC LIMIT 1
+            );
+        END LOOP;
+    END LOOP;
+    RETURN entries;
+END $$;
+
+-- The entries of a semaphore, where the permits before the owners' first are only counted. Those that the reader may have
+-- to expire are still listed: all of an overdue session, and one each of the sessions that end first and last.
+CREATE FUNCTION lockkeeper.count_permits(
+    wanted text, reader bigint, owners text[], OUT entries lockkeeper.entry[], OUT older bigint
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    first_own bigint := (
+        SELECT coalesce(min(e.position), 9223372036854775807) FROM lockkeeper.owned(wanted, reader, owners) e WHERE is_shared
+    );
+BEGIN
+    WITH holder AS MATERIALIZED (
+        SELECT session, array_agg(ctid) AS places,
+            coalesce((SELECT expires_at FROM lockkeeper.session s WHERE s.id = e.session), 'epoch') AS expires_at
+        FROM lockkeeper.entry e WHERE name = wanted AND is_shared AND position < first_own AND role = 'permit'
+        GROUP BY session
+    )
+    SELECT coalesce(sum(cardinality(places)), 0), ARRAY(SELECT e FROM lockkeeper.entry e WHERE ctid = ANY (ARRAY(
+        SELECT unnest(places) FROM holder WHERE expires_at <= statement_timestamp()
+        UNION ALL (SELECT places[1] FROM holder WHERE session <> reader ORDER BY expires_at LIMIT 1)
+        UNION ALL (SELECT places[1] FROM holder WHERE session <> reader ORDER BY expires_at DESC LIMIT 1)
+    ))) INTO older, entries FROM holder;
+    older := older - cardinality(entries);
+    entries := entries || ARRAY(
+        SELECT e FROM lockkeeper.entry e WHERE name = wanted AND NOT (role = 'permit' AND position < first_own)
+    );
+END $$;
+
+-- The revision, the record, the entries and the number of unlisted permits of each name, at one instant. With `owners`,
+-- a long queue yields an excerpt.
+CREATE FUNCTION lockkeeper.snapshots(reads jsonb, reader bigint) RETURNS json[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    queue record;
+    one lockkeeper.entry;
+    described json[];
+    snapshots json[];
+BEGIN
+    FOR queue IN
+        SELECT r.*,
+            (SELECT last FROM lockkeeper.counter WHERE slot = lockkeeper.slot(r.name)) AS revision,
+            (SELECT json_build_array(version, text) FROM lockkeeper.record WHERE name = r.name) AS stored,
+            ARRAY(SELECT e FROM lockkeeper.entry e WHERE name = r.name LIMIT 17) AS entries,
+            0::bigint AS older_permits
+        FROM jsonb_to_recordset(reads) AS r (name text, owners text[])
+    LOOP
+        IF cardinality(queue.entries) = 17 THEN
+            IF queue.owners IS NULL THEN
+                queue.entries := ARRAY(SELECT e FROM lockkeeper.entry e WHERE name = queue.name);
+            ELSIF queue.stored IS NOT NULL OR (queue.entries[1]).role IN ('applicant', 'permit') THEN
+                SELECT * INTO queue.entries, queue.older_permits
+                FROM lockkeeper.count_permits(queue.name, reader, queue.owners);
+            ELSE
+                queue.entries := lockkeeper.excerpt(queue.name, reader, queue.owners);
+            END IF;
+        END IF;
+        described := '{}';
+        FOREACH one IN ARRAY queue.entries LOOP
+            described := array_append(described, lockkeeper.describe(one, reader));
+        END LOOP;
+        snapshots := array_append(snapshots, json_build_array(queue.revision, queue.stored, described, queue.older_permits));
+    END LOOP;
+    RETURN snapshots;
+END $$;

@@ -1,0 +1,280 @@
+-- The steps of a keeper. The functions that a procedure calls fix the search path and the plans for all others. They also
+-- turn row security into an error, because a hidden entry would give two holders.
+
+-- Takes the advisory lock of a lane, which is a random number of the client. Returns false if another backend of that
+-- client has it. Any role can take such a lock, so that of another role counts for nothing.
+CREATE FUNCTION lockkeeper.take_lane(lane bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF pg_try_advisory_xact_lock(lane) THEN
+        RETURN true;
+    END IF;
+    RETURN NOT EXISTS (
+        SELECT FROM pg_locks l, pg_stat_get_activity(l.pid) a
+        WHERE l.locktype = 'advisory' AND l.granted AND (l.classid::bigint << 32 | l.objid::bigint) = lane
+            AND a.pid = l.pid AND pg_get_userbyid(a.usesysid) = session_user
+    );
+END $$;
+
+-- Starts a step. One that may flush has a lane: a backend that waits for the standby outlives its connection, so retries
+-- would use up all connections if they could wait too.
+CREATE FUNCTION lockkeeper.enter(lane bigint) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    IF lane IS NOT NULL AND NOT lockkeeper.take_lane(lane) THEN
+        RAISE 'an earlier request still waits for the disk or the synchronous standby' USING ERRCODE = 'LK002';
+    END IF;
+    RETURN set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '1500ms', true);
+END $$;
+
+-- The expired ones among the next sessions in the ring of ids. So each is found, and only by a few keepers.
+CREATE FUNCTION lockkeeper.expired_after(me bigint) RETURNS json LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN to_json(ARRAY(
+        SELECT id FROM (
+            (SELECT * FROM lockkeeper.session WHERE id > me ORDER BY id LIMIT 8)
+            UNION ALL (SELECT * FROM lockkeeper.session WHERE id < me ORDER BY id LIMIT 8) LIMIT 8
+        ) next WHERE expires_at <= statement_timestamp()
+    ));
+END $$;
+
+-- Deletes some of what belongs to an expired session, and at last its row. Replies whether to stop.
+-- The caller must have seen `expire` flushed. Otherwise the session may live on at a new primary.
+CREATE FUNCTION lockkeeper.purge(ended bigint, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
+DECLARE
+    entries lockkeeper.entry[];
+    one lockkeeper.entry;
+    records text[];
+BEGIN
+    result.reply := 'true';
+    -- Many keepers may find the session at once, and one is enough.
+    PERFORM FROM lockkeeper.session WHERE id = ended AND id <> 0 AND expires_at = 'epoch' FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    entries := ARRAY(SELECT e FROM lockkeeper.entry e WHERE session = ended LIMIT 100);
+    records := ARRAY(SELECT name FROM lockkeeper.record WHERE session = ended LIMIT 100);
+    PERFORM lockkeeper.advance(slot, 0)
+    FROM unnest(lockkeeper.slots(ARRAY(SELECT name FROM unnest(entries)) || records)) slot;
+    FOREACH one IN ARRAY entries LOOP
+        result.messages := result.messages || lockkeeper.delete_entry(ended, one.owner, one.id);
+    END LOOP;
+    DELETE FROM lockkeeper.record WHERE name = ANY (records) AND session = ended;
+    IF greatest(cardinality(entries), cardinality(records)) < 100 THEN
+        DELETE FROM lockkeeper.session WHERE id = ended;
+    ELSE
+        result.reply := 'false';
+    END IF;
+END $$;
+
+-- The indices of the listed entries that do not exist, counted from 1.
+CREATE FUNCTION lockkeeper.missing(entries jsonb) RETURNS SETOF bigint LANGUAGE sql STABLE AS $$
+    SELECT ordinality FROM ROWS FROM (jsonb_to_recordset($1) AS (session bigint, owner text, id bigint)) WITH ORDINALITY w
+    WHERE (SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (w.session, w.owner, w.id)) IS NULL
+$$;
+
+CREATE FUNCTION lockkeeper.step(lane bigint, me bigint, step text, request jsonb, OUT result lockkeeper.outcome)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    ignored text := lockkeeper.enter(lane);
+BEGIN
+    CASE step
+    WHEN 'transact' THEN
+        result := lockkeeper.transact(jsonb_populate_record(NULL::lockkeeper.batch, request));
+    WHEN 'poll' THEN
+        IF request->'observed' <> '[]' AND NOT current_setting('transaction_read_only')::boolean THEN
+            UPDATE lockkeeper.entry SET observers = observers || (request->>'channel')::integer
+            WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM lockkeeper.entry WHERE ctid = ANY (ARRAY(
+                    SELECT (SELECT ctid FROM lockkeeper.entry WHERE name = wanted ORDER BY is_shared, position LIMIT 1)
+                    FROM jsonb_array_elements_text(request->'observed') wanted
+                )) AND (cardinality(observers) >= 64 OR (request->>'channel')::integer = ANY (observers)) IS NOT TRUE
+                FOR UPDATE SKIP LOCKED
+            ));
+        END IF;
+        -- One statement, so that a grant and a missing entry are of the same instant.
+        SELECT json_build_array(
+            ARRAY(
+                SELECT json_build_array(
+                    (SELECT last FROM lockkeeper.counter WHERE slot = lockkeeper.slot(wanted)),
+                    (SELECT json_build_array(session, id) FROM lockkeeper.exclusive_holder(wanted))
+                ) FROM jsonb_array_elements_text(request->'names') wanted
+            ),
+            ARRAY(SELECT * FROM lockkeeper.missing(request->'entries'))
+        ) INTO result.reply;
+    WHEN 'missing' THEN
+        result.needs_flush := true;
+        result.reply := to_json(ARRAY(SELECT * FROM lockkeeper.missing(request->'entries')));
+    WHEN 'open' THEN
+        -- Each new process has new lanes. These four slots keep all but four of them from waiting for the standby.
+        BEGIN
+            PERFORM lockkeeper.lock_slot(-1 - (me % 4)::integer);
+        EXCEPTION WHEN lock_not_available THEN
+            RAISE 'other clients still wait for the disk or the synchronous standby' USING ERRCODE = 'LK002';
+        END;
+        PERFORM lockkeeper.flush_at_commit();
+        INSERT INTO lockkeeper.session
+        SELECT me, ms * interval '1 ms', clock_timestamp() + ms * interval '1 ms'
+        FROM jsonb_to_record(request) AS (ms bigint);
+        result.reply := lockkeeper.expired_after(me);
+    WHEN 'heartbeat' THEN
+        PERFORM lockkeeper.flush_at_commit();
+        UPDATE lockkeeper.session SET expires_at = greatest(expires_at, clock_timestamp() + timeout),
+            heartbeat = greatest(heartbeat, sent.number),
+            restored_at = CASE WHEN heartbeat < sent.confirmed THEN sent.number ELSE restored_at END
+        FROM jsonb_to_record(request) AS sent (number bigint, confirmed bigint)
+        WHERE id = me AND expires_at > clock_timestamp()
+        RETURNING json_build_array(restored_at, lockkeeper.expired_after(me)) INTO result.reply;
+        result.reply := coalesce(result.reply, lockkeeper.gone(me));
+    WHEN 'settle' THEN
+        PERFORM lockkeeper.flush_at_commit();
+        UPDATE lockkeeper.session SET generation = greatest(generation, (request->>'generation')::bigint)
+        WHERE id = me AND expires_at > clock_timestamp();
+        result.reply := CASE WHEN NOT FOUND THEN lockkeeper.gone(me) END;
+    WHEN 'expire' THEN
+        result.reply := to_json(lockkeeper.expire(me, (request->>'last_heartbeat')::bigint));
+    WHEN 'purge' THEN
+        result := lockkeeper.purge(me);
+    WHEN 'cool_down' THEN
+        PERFORM lockkeeper.advance(lockkeeper.slot(request->>'name'), 0);
+        INSERT INTO lockkeeper.entry AS e (session, id, owner, name, role, is_shared, position, cooldown_until)
+        SELECT 0, position, owner, name, 'cooldown', false, position,
+            clock_timestamp() + (request->>'ms')::bigint * interval '1 ms'
+        FROM lockkeeper.entry WHERE (session, owner, id) = (me, request->>'owner', (request->>'id')::bigint)
+            -- The grant may have come from a deposed primary, which lacks the cooldown of the last run.
+            AND position = (SELECT position FROM lockkeeper.head(request->>'name', false, 1))
+        ON CONFLICT (session, owner, id) DO UPDATE SET cooldown_until = greatest(e.cooldown_until, excluded.cooldown_until);
+        result.reply := to_json(FOUND);
+        result.needs_flush := FOUND;
+    WHEN 'entries' THEN
+        result.reply := to_json(ARRAY(
+            SELECT json_build_array(name, lockkeeper.describe(e, me)) FROM lockkeeper.entry e
+            WHERE session = me AND (owner, id) > (request->>'owner', (request->>'id')::bigint)
+            ORDER BY owner, id LIMIT (request->>'limit')::integer
+        ));
+    WHEN 'list' THEN
+        result.reply := to_json(ARRAY(
+            (SELECT name FROM lockkeeper.entry WHERE name >= request->>'from' AND name < request->>'to'
+                ORDER BY name LIMIT (request->>'limit')::integer)
+            UNION ALL
+            (SELECT name FROM lockkeeper.record WHERE name >= request->>'from' AND name < request->>'to'
+                ORDER BY name LIMIT (request->>'limit')::integer)
+            ORDER BY name LIMIT (request->>'limit')::integer
+        ));
+    END CASE;
+END $$;
+
+-- Adds an entry at the end of each name's queue, as `transact` would. The reply has two numbers for each: the first
+-- token and the count if nothing else lies under the name; else 0, and whether the entry was added. Only those names are
+-- read.
+CREATE FUNCTION lockkeeper.add_entries(
+    lane bigint, me bigint, generation bigint, names text[], owners text[], ids bigint[], roles text[], texts text[],
+    if_empty boolean[], OUT result lockkeeper.outcome
+) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    ignored text := lockkeeper.enter(lane);
+    n integer;
+    block bigint[];
+    is_alone boolean;
+    numbers bigint[];
+    reads jsonb[];
+BEGIN
+    result.reply := lockkeeper.refusal(me, generation);
+    IF result.reply IS NOT NULL THEN
+        RETURN;
+    END IF;
+    FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
+        is_alone := true;
+        IF if_empty[n] THEN
+            is_alone := NOT EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n]);
+            block := NULL;
+        END IF;
+        IF is_alone THEN
+            block := lockkeeper.advance(lockkeeper.slot(names[n]), 1);
+            INSERT INTO lockkeeper.entry AS e (session, id, owner, name, role, is_shared, text, position, token, tokens)
+            VALUES (me, ids[n], owners[n], names[n], roles[n], roles[n] = 'reader', texts[n], block[1],
+                CASE WHEN roles[n] NOT IN ('reader', 'writer') THEN block[1] END, block[2])
+            RETURNING NOT EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n])
+                AND NOT EXISTS (SELECT FROM lockkeeper.record WHERE name = names[n]) INTO is_alone;
+            result.needs_flush := true;
+        END IF;
+        IF NOT is_alone THEN
+            block := ARRAY[0, (block IS NOT NULL)::integer];
+            reads[n] := jsonb_build_object('name', names[n], 'owners', owners[n:n]);
+        END IF;
+        numbers[2 * n - 1 : 2 * n] := block;
+    END LOOP;
+    result.reply := to_json(numbers);
+    IF reads IS NOT NULL THEN
+        result.reads := to_jsonb(array_remove(reads, NULL));
+    ELSIF cardinality(names) = 1 THEN
+        -- No other caller wants the name, so its slot may stay locked during the flush. That saves a transaction.
+        ignored := lockkeeper.flush_at_commit();
+        result.needs_flush := false;
+    END IF;
+END $$;
+
+-- Removes entries of the caller's own session, as `transact` would. Replies with those that it found, counted from 1.
+CREATE FUNCTION lockkeeper.remove_entries(
+    me bigint, names text[], owners text[], ids bigint[], OUT result lockkeeper.outcome
+) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    ignored text := lockkeeper.enter(NULL);
+    n integer;
+    block bigint[];
+    advanced text;
+    messages lockkeeper.message[];
+    removed integer[] := '{}';
+BEGIN
+    FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
+        IF names[n] IS DISTINCT FROM advanced THEN
+            advanced := names[n];
+            block := lockkeeper.advance(lockkeeper.slot(advanced), 0);
+        END IF;
+        messages := lockkeeper.delete_entry(me, owners[n], ids[n]);
+        CONTINUE WHEN messages IS NULL;
+        removed := removed || n;
+        CONTINUE WHEN cardinality(messages) = 0;
+        result.messages := result.messages || messages;
+    END LOOP;
+    result.reply := to_json(removed);
+END $$;
+
+-- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush. Another application's
+-- may, and then only one backend of a client waits for it.
+CREATE FUNCTION lockkeeper.send(lane bigint, me bigint, messages lockkeeper.message[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    ignored text := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
+    message lockkeeper.message;
+BEGIN
+    IF lockkeeper.take_lane(coalesce(lane, me)) THEN
+        FOREACH message IN ARRAY messages LOOP
+            ignored := pg_notify('lockkeeper_' || message.channel, message.payload);
+        END LOOP;
+    END IF;
+END $$;
+
+-- Reads and flushes after the slots are unlocked. Locking a row writes to the log, and a flush covers all log before it.
+-- Returns the reply, in an object with the snapshots if there are any.
+CREATE FUNCTION lockkeeper.finish(lane bigint, me bigint, result lockkeeper.outcome) RETURNS json
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan
+-- The client takes a lock timeout as proof that nothing was committed.
+SET lock_timeout = 0 AS $$
+DECLARE
+    ignored text;
+BEGIN
+    IF result.reads IS NOT NULL THEN
+        result.reply := json_build_object('reply', result.reply, 'snapshots', lockkeeper.snapshots(result.reads, me));
+    END IF;
+    IF result.needs_flush THEN
+        ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane));
+        PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
+        IF NOT FOUND THEN
+            RETURN lockkeeper.gone(me);
+        END IF;
+    END IF;
+    RETURN result.reply;
+END $$;
