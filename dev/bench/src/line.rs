@@ -68,7 +68,7 @@ pub(crate) const LINES: &[Line] = &[
             ZooKeeper,
             ZooKeeperThree,
         ],
-        figures: &[Rate, Requests],
+        figures: &[Rate, ServerTime, Requests],
         ..USUAL
     },
     Line {

@@ -11,7 +11,7 @@ use lockkeeper_testkit::{Ensemble, PgBouncer, PostgresServer, RedisCluster, Redi
 use crate::delay::delayed;
 use crate::figure::{Figure, Figures};
 use crate::postgres::{LEASE_TABLE, POOLED};
-use crate::usage::processor_time;
+use crate::usage::{processor_time, processor_time_with_children};
 
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores");
 
@@ -167,7 +167,10 @@ impl Server {
     pub(crate) async fn totals(&self) -> Figures {
         let (ensemble, member) = match self {
             Self::Redis(_) | Self::Cluster(_) => return redis_totals(&self.masters()).await,
-            Self::Postgres(..) => return Figures::new(),
+            Self::Postgres(server, _) => {
+                let time = processor_time_with_children(server.pid());
+                return Figures::from_iter(time.map(|time| (Figure::ServerTime, time)));
+            }
             Self::Ensemble(ensemble, member) => (ensemble, member),
         };
         let mut totals = match ensemble.store() {
