@@ -31,7 +31,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Print the source of each script for a review", "scripts list --json"),
     ("Load the scripts as an administrator", "scripts load --url redis://admin@cache --password-file pw"),
     ("Create the schema as an administrator", "schema | psql shop"),
-    ("Write a migration for URLs with ?schema=locks", "schema locks > locks.sql"),
+    ("Write a migration for URLs with ?lockkeeper-schema=locks", "schema locks > locks.sql"),
     ("Install the completions for fish", "completions fish > ~/.config/fish/completions/lockkeeper.fish"),
     ("Read the manual", "man | man -l -"),
 ];

@@ -13,7 +13,7 @@ lines list the grants for a role that does not own the schema.";
 #[derive(Debug, Args)]
 #[command(after_help = SCHEMA_NOTES)]
 pub struct SchemaArguments {
-    /// The schema's name, as in the URL's ?schema=NAME
+    /// The schema's name, as in the URL's ?lockkeeper-schema=NAME
     #[arg(default_value = DEFAULT_SCHEMA)]
     pub name: String,
 }

@@ -23,7 +23,7 @@ pub struct ServerArguments {
     /// The server's address.
     #[arg(
         long,
-        help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=WORD:&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
+        help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=WORD:&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?lockkeeper-schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
         env = URL_VARIABLE,
         hide_env_values = true,
         value_name = "URL",

@@ -61,9 +61,11 @@ fn advice_for(found: &Inspection) -> Option<String> {
     let kind = found.kind?;
     let advice = match kind {
         ObjectKind::CountingSemaphore => {
-            "it does not record who holds its permits; add the missing ones with add_permits"
+            "it does not record who holds its permits; once their holders have stopped, restore them with add_permits"
         }
-        ObjectKind::Number => "use add_permits if it is a counting semaphore, or count_down if it is a latch",
+        ObjectKind::Number => {
+            "use add_permits if it is a counting semaphore whose holders have stopped, or count_down if it is a latch"
+        }
         ObjectKind::Latch => "it has no holder; use count_down or remove",
         ObjectKind::Barrier => "it has no holder; use reset",
         kind if kind.has_holders() || matches!(kind, ObjectKind::Other(_)) => return None,

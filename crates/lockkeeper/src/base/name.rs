@@ -19,7 +19,7 @@ const REDISSON_HELPERS: [&str; 4] = [
 ];
 
 /// Another spelling is another lock, so a client that kept the old one would not be excluded.
-const RENAME: &str = "change it in every client that uses it";
+const RENAME: &str = "stop every client that uses it, and then change it in all of them";
 
 /// What a keeper puts before each name on the server. It is empty by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -310,7 +310,7 @@ mod tests {
     fn a_refused_name_must_change_in_every_client() {
         for text in ["{job}", "{a}:timeout", "lockkeeper_jobs:a", "a{b"] {
             let error = Prefix::default().name(text).unwrap_err().to_string();
-            assert!(error.contains("in every client that uses it"), "{error}");
+            assert!(error.contains("stop every client that uses it"), "{error}");
         }
     }
 

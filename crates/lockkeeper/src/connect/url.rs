@@ -197,7 +197,7 @@ impl UrlParameters {
             if name == "prefix" && !known.contains(&"prefix") {
                 return Err(invalid(
                     "prefix is only for Redis; to keep names apart, use the URL's path on etcd and ZooKeeper, as in \
-                     host/shop, and schema=shop on PostgreSQL",
+                     host/shop, and lockkeeper-schema=shop on PostgreSQL",
                 ));
             }
             let Some(&name) = known.iter().find(|known| **known == name) else {

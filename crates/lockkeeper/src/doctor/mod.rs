@@ -30,6 +30,9 @@ impl KeeperBuilder {
     /// All that they store is removed or expires. Without a name there are no trials. The time limits of the checks and
     /// trials follow the URL's `connect-limit` and `response-limit`.
     ///
+    /// On PostgreSQL this never installs or migrates the schema. If a keeper would have to, or if this role cannot lock,
+    /// there are no trials, and the finding `trials-skipped` says why.
+    ///
     /// This needs the cargo feature `doctor`.
     ///
     /// # Errors
@@ -110,7 +113,8 @@ async fn on_sessions(builder: KeeperBuilder, url: &StoreUrl, plan: Option<TrialP
     if let Some(plan) = &plan {
         Name::new(&plan.longest_name())?;
     }
-    let diagnoses = session::diagnose(builder, url.reveal()).await?;
+    let (diagnoses, allows_trials) = session::diagnose(builder, url.reveal()).await?;
+    let plan = plan.filter(|_| allows_trials);
     let run = |plan: TrialPlan| async move {
         let access = trials::Access::default();
         (plan.run(&access, Box::pin(async { Ok(()) })).await, access)

@@ -153,7 +153,7 @@ pub enum Error {
 
     /// The key holds another kind of object, or unrelated data. It was not changed.
     #[error(
-        "\"{name}\" is {} on the server, not {}; choose another name or remove that key",
+        "\"{name}\" is {} on the server, not {}; all clients that share a name must use the same kind",
         with_article(*found),
         with_article(*wanted)
     )]

@@ -140,8 +140,8 @@ mod tests {
                 "redis+sentinel://one/m",
             ),
             (
-                "postgres://one/shop?user=app@example&password=can@ry&schema=locks",
-                "postgres://one/shop?user=app@example&schema=locks",
+                "postgres://one/shop?user=app@example&password=can@ry&lockkeeper-schema=locks",
+                "postgres://one/shop?user=app@example&lockkeeper-schema=locks",
             ),
         ] {
             let parsed = StoreUrl::parse(url).unwrap();
@@ -170,8 +170,8 @@ mod tests {
             ("redis://host", "redis://host"),
             ("etcd://u:p@host", "etcd://u:p@host?session-timeout=2000ms"),
             (
-                "postgres://host?schema=a",
-                "postgres://host?schema=a&session-timeout=2000ms",
+                "postgres://host?lockkeeper-schema=a",
+                "postgres://host?lockkeeper-schema=a&session-timeout=2000ms",
             ),
             (
                 "zookeeper://host?session-timeout=9s",

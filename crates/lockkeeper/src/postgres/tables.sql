@@ -1,4 +1,5 @@
 CREATE FUNCTION lockkeeper.version() RETURNS integer LANGUAGE sql RETURN 1;
+CREATE FUNCTION lockkeeper.version_1() RETURNS integer LANGUAGE sql RETURN 1;
 
 -- One row for each keeper. A session that was found expired gets the time 'epoch', for good.
 CREATE TABLE lockkeeper.session (

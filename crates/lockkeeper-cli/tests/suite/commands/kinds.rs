@@ -216,7 +216,7 @@ fn a_name_of_another_kind_is_reported() {
         let output = run(&server, &["run", "--as", kind, "mine", "--", "true"]);
         assert_eq!(code(&output), 1, "{output:?}");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(text.contains("choose another name"), "{text}");
+        assert!(text.contains("must use the same kind"), "{text}");
     }
     holder.finish_command();
     assert_eq!(holder.ended().0.code(), Some(0));

@@ -1,6 +1,6 @@
 //! What only PostgreSQL has: roles, the schema, a pooler and standbys.
 
-use lockkeeper_testkit::{PgBouncer, Replication};
+use lockkeeper_testkit::{PgBouncer, Replication, with_parameters};
 
 use super::*;
 use crate::console::stage::TIMEOUT;
@@ -10,7 +10,10 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
     let server = PostgresServer::start().await;
     server.sql("CREATE ROLE app LOGIN").await;
     let base = server.url().replace("postgres@", "app@");
-    for (url, name) in [(base.clone(), "lockkeeper"), (base + "?schema=order", "order")] {
+    for (url, name) in [
+        (base.clone(), "lockkeeper"),
+        (base + "?lockkeeper-schema=order", "order"),
+    ] {
         let (job, advice) = ("run job -- true", format!("`lockkeeper schema {name}`"));
         let refusal = expect(1, &url, job);
         assert_contains(&refusal, "permission denied for database");
@@ -60,6 +63,8 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
 #[test(long, multi_thread)]
 async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
     let server = PostgresServer::builder().setting("fsync", "on").start().await;
+    assert_contains(&expect(0, &server.url(), "doctor"), "[trials-skipped]");
+    expect(0, &server.url(), "run job -- true");
     let report: Value = serde_json::from_str(&expect(0, &server.url(), "doctor --json")).unwrap();
     let found = &report["servers"][0];
     assert_eq!(found["guarantee"]["deployment"], "one PostgreSQL server", "{report:#}");
@@ -91,4 +96,31 @@ async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
     holder.close_input();
     assert!(token(&mut waiter).await > first, "the token fell");
     assert_contains(&text(&run(&url, &["doctor"]).stdout), "[pooler]");
+}
+
+#[test(stores, multi_thread)]
+async fn a_variable_that_names_a_server_is_followed_or_refused() {
+    let url = with_parameters(&PostgresServer::shared().await.fresh_url(), "connect-limit=20s");
+    let list = |url: &str, variables: &[(&str, &str)]| {
+        let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
+        program
+            .args(["ls", "--url", url])
+            .envs(variables.iter().copied())
+            .output()
+            .unwrap()
+    };
+    for variable in [
+        ("PGSERVICE", "shop"),
+        ("PGHOSTADDR", "10.0.0.1"),
+        ("PGGSSENCMODE", "require"),
+    ] {
+        let output = list(&url, &[variable]);
+        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert_contains(&text(&output.stderr), variable.0);
+    }
+    let output = list(
+        &url.replace("127.0.0.1", ""),
+        &[("PGHOST", "db.invalid"), ("PGHOSTADDR", "127.0.0.1")],
+    );
+    assert!(output.status.success(), "{output:?}");
 }

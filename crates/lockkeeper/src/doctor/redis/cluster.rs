@@ -53,7 +53,10 @@ pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Diagnosed, Error> 
 fn report_unreachable(error: &str, out: &mut Findings) {
     out.add(Serious, "master-unreachable", error)
         .why("The locks of this shard are unavailable until the master returns or a replica is promoted.")
-        .remedy("Start the master if it is down, or else check the cause above. Give each master a replica.");
+        .remedy(
+            "Check the cause above. If the master is down and may have lost writes, wait for the longest lease before \
+             you start it. Give each master a replica.",
+        );
 }
 
 fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {
@@ -63,7 +66,7 @@ fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {
         let found = format!("{} of 16384 slots have no master", survey.unassigned_slots);
         out.add(Serious, "slots-without-master", &found)
             .why("Locks whose names hash to these slots are unavailable.")
-            .remedy("Assign the slots to masters (redis-cli --cluster fix).");
+            .remedy("Wait for the longest lease, and then assign the slots to masters (redis-cli --cluster fix).");
     }
     if let down @ 1.. = count(|facts| !matches!(facts.cluster_info.text("cluster_state"), None | Some("ok"))) {
         let found = format!("{} reported the cluster as down", counted(down, "master"));

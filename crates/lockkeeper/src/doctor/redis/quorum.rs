@@ -40,7 +40,7 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
     if (1..run_ids.len()).any(|index| run_ids[..index].contains(&run_ids[index])) {
         out.add(Serious, "same-server", "two of the nodes are the same server")
             .why("That server would count twice, and could form a majority alone.")
-            .remedy("Use independent servers, on separate machines.");
+            .remedy("Use independent servers, on separate machines. Stop all holders before you change the nodes.");
     }
     out
 }

@@ -101,7 +101,8 @@ pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
             out.add(Note, "eviction-without-limit", &found)
                 .why("This is harmless while maxmemory is not set. With a limit, held locks could be evicted.")
         };
-        finding.remedy("Set maxmemory-policy noeviction, or use a dedicated server for locks.");
+        finding
+            .remedy("Set maxmemory-policy noeviction, or follow the guide on moving locks to a server of their own.");
     }
     if let (Some(limit), Some(used)) = (limit, info.number("used_memory"))
         && used > limit / 10 * 9

@@ -29,15 +29,19 @@ use crate::keeper::KeeperBuilder;
 /// The timeout that a session was granted, and the findings about it.
 type SessionFacts = (Duration, Findings);
 
+/// The diagnoses, and whether the trials may run.
+type SettingsReport = (Vec<Diagnosis>, bool);
+
 /// Returns the diagnosis of the whole deployment, followed by those of its members.
-pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Vec<Diagnosis>, Error> {
+pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<SettingsReport, Error> {
     let (keeper, diagnosing): (_, SessionFuture<'static, _>) = match store_of(url)? {
         #[cfg(feature = "etcd")]
         "etcd" => {
             let (keeper, engine, _) = builder.build_on_etcd(url)?;
             let diagnosing = async move {
                 let survey = |member| etcd::survey(&engine.config, member).boxed();
-                consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
+                let diagnoses = consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await;
+                diagnoses.map(|diagnoses| (diagnoses, true))
             };
             (keeper, diagnosing.boxed())
         }
@@ -46,7 +50,8 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Vec<Di
             let (keeper, engine, _) = builder.build_on_zookeeper(url)?;
             let diagnosing = async move {
                 let survey = |member| zookeeper::survey(&engine.config, member).boxed();
-                consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
+                let diagnoses = consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await;
+                diagnoses.map(|diagnoses| (diagnoses, true))
             };
             (keeper, diagnosing.boxed())
         }

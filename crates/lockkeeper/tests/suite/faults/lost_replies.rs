@@ -221,7 +221,7 @@ async fn on_zookeeper() {
 #[test(long, multi_thread)]
 async fn on_postgres() {
     let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
-    let query = format!("?schema={schema}&sslmode=disable&session-timeout=10m&connect-limit=20s");
+    let query = format!("?lockkeeper-schema={schema}&sslmode=disable&session-timeout=10m&connect-limit=20s");
     let routes = join_all((0..ROUTES / 3).map(async |_| {
         let relay = server.lossy_relay().await;
         (

@@ -1,5 +1,6 @@
 //! Checks of the repository's own sources and pages.
 
+mod advice;
 mod determinism;
 mod items;
 mod package;

@@ -1,9 +1,11 @@
 //! The connection settings for PostgreSQL, with the meanings that libpq gives a URL.
 
 use std::env;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_postgres::config::{ChannelBinding, SslMode};
 
 use crate::backend::session::config::SessionConfig;
@@ -13,11 +15,12 @@ use crate::error::Error;
 use crate::postgres::{DEFAULT_SCHEMA, identifier};
 
 /// The parameters of Lockkeeper beside the common ones, in the order of the documentation.
-pub(crate) const OWN_PARAMETERS: [&str; 2] = ["session-timeout", "schema"];
+pub(crate) const OWN_PARAMETERS: [&str; 2] = ["session-timeout", "lockkeeper-schema"];
 
 /// The parameters of libpq that take effect, each with the environment variable that stands in for it.
-const LIBPQ_PARAMETERS: [(&str, &str); 13] = [
+const LIBPQ_PARAMETERS: [(&str, &str); 14] = [
     ("host", "PGHOST"),
+    ("hostaddr", "PGHOSTADDR"),
     ("port", "PGPORT"),
     ("user", "PGUSER"),
     ("password", "PGPASSWORD"),
@@ -32,8 +35,54 @@ const LIBPQ_PARAMETERS: [(&str, &str); 13] = [
     ("channel_binding", "PGCHANNELBINDING"),
 ];
 
+/// The settings of libpq that choose or verify the server, and that a keeper cannot follow.
+///
+/// Each has its environment variable, the values that change nothing for a keeper, and advice.
+const REFUSED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
+    (
+        "service",
+        "PGSERVICE",
+        &[],
+        "write the service's host, port, database and user into the URL",
+    ),
+    (
+        "sslsni",
+        "PGSSLSNI",
+        &["1"],
+        "write the server's IP address as the host",
+    ),
+    (
+        "gssencmode",
+        "PGGSSENCMODE",
+        &["disable", "prefer"],
+        "use sslmode=verify-full in place of GSSAPI",
+    ),
+    ("requiressl", "PGREQUIRESSL", &["0"], "use sslmode=verify-full"),
+    ("require_auth", "PGREQUIREAUTH", &[], "use channel_binding=require"),
+    (
+        "requirepeer",
+        "PGREQUIREPEER",
+        &[],
+        "let only the server write to the socket's folder",
+    ),
+    (
+        "sslcrl",
+        "PGSSLCRL",
+        &[],
+        "trust only the server's own certificate with sslrootcert",
+    ),
+    (
+        "sslcrldir",
+        "PGSSLCRLDIR",
+        &[],
+        "trust only the server's own certificate with sslrootcert",
+    ),
+];
+
 /// The parameters that only concern the application's own connections. A keeper always looks for the primary.
-const IGNORED_PARAMETERS: [&str; 22] = [
+const IGNORED_PARAMETERS: [&str; 26] = [
+    "schema",
+    "currentSchema",
     "target_session_attrs",
     "load_balance_hosts",
     "keepalives",
@@ -43,9 +92,11 @@ const IGNORED_PARAMETERS: [&str; 22] = [
     "tcp_user_timeout",
     "client_encoding",
     "fallback_application_name",
-    "gssencmode",
+    "gssdelegation",
+    "gsslib",
+    "krbsrvname",
+    "sslcompression",
     "sslnegotiation",
-    "sslsni",
     "statement-cache-capacity",
     "statement_cache_size",
     "prepared_statement_cache_size",
@@ -57,6 +108,8 @@ const IGNORED_PARAMETERS: [&str; 22] = [
     "pool_timeout",
     "pool_max_conns",
 ];
+
+const DEFAULT_PORT: u16 = 5432;
 
 /// Where Debian's and Red Hat's servers have their sockets.
 const SOCKET_FOLDER: &str = "/var/run/postgresql";
@@ -76,7 +129,12 @@ impl PostgresConfig {
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
         let url = normalized(url)?;
         let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
-        let url = ServerUrl::parse(&url, &[&OWN_PARAMETERS[..], &libpq, &IGNORED_PARAMETERS].concat())?;
+        let refused = REFUSED_PARAMETERS.map(|(name, ..)| name);
+        let url = ServerUrl::parse(
+            &url,
+            &[&OWN_PARAMETERS[..], &libpq, &refused, &IGNORED_PARAMETERS].concat(),
+        )?;
+        check_supported(&url.parameters)?;
         let (parameters, login) = (&url.parameters, url.login()?);
         let login = Login {
             user: setting(parameters, "user", login.user).or_else(|| env::var("USER").ok()),
@@ -110,11 +168,10 @@ impl PostgresConfig {
         driver
             .application_name(get("application_name").unwrap_or_else(|| format!("lockkeeper {}", options.client_name)));
 
-        // Prisma's URLs name the application's own schema, which is usually this one.
-        let schema = parameters.get("schema").filter(|schema| *schema != "public");
-        let schema = schema.unwrap_or(DEFAULT_SCHEMA).to_owned();
+        let schema = parameters.get("lockkeeper-schema").unwrap_or(DEFAULT_SCHEMA).to_owned();
+        let hosts = hosts(&url, options.tls.as_mut())?;
         Ok(Self {
-            session: SessionConfig::new(hosts(&url)?, parameters, options)?,
+            session: SessionConfig::new(hosts, parameters, options)?,
             driver,
             quoted_schema: identifier(&schema)?,
             schema,
@@ -137,17 +194,52 @@ fn normalized(url: &str) -> Result<String, Error> {
     let Some((start, query)) = url.trim().split_once('?') else {
         return Ok(url.to_owned());
     };
-    let translate = |pair: &str| match pair.split_once('=').unwrap_or_default() {
-        ("ssl", "true") | ("sslmode", "no-verify") => Ok("sslmode=require".to_owned()),
-        ("ssl", "false") => Ok("sslmode=disable".to_owned()),
-        ("ssl" | "ssl-mode", mode) => Ok(format!("sslmode={mode}")),
-        ("ssl-root-cert" | "ssl-ca", file) => Ok(format!("sslrootcert={file}")),
-        ("gssencmode", "require") => Err(invalid("GSSAPI is not supported; use sslmode=verify-full")),
-        _ => Ok(pair.to_owned()),
-    };
-    let pairs = query.split('&').map(translate).collect::<Result<Vec<_>, _>>()?;
+    let (mut pairs, mut options) = (Vec::new(), Vec::new());
+    for pair in query.split('&') {
+        let (name, value) = pair.split_once('=').unwrap_or_default();
+        let name = decode(name)?;
+        if let Some(option) = name.strip_prefix("options[").and_then(|rest| rest.strip_suffix(']')) {
+            // This form is that of sqlx, for which a plus is a space. The server splits options at bare spaces.
+            let option = format!("{option}={}", decode(&value.replace('+', " "))?);
+            let option = format!("-c {}", option.replace('\\', r"\\").replace(' ', r"\ "));
+            options.push(utf8_percent_encode(&option, NON_ALPHANUMERIC).to_string());
+            continue;
+        }
+        match (&*name, value) {
+            ("options", _) if value.contains("-c+") => options.push(value.replace('+', "%20")),
+            ("options", _) => options.push(value.to_owned()),
+            ("ssl", "true") | ("sslmode", "no-verify") => pairs.push("sslmode=require".to_owned()),
+            ("ssl", "false") => pairs.push("sslmode=disable".to_owned()),
+            ("ssl" | "ssl-mode" | "sslmode", mode) => pairs.push(format!("sslmode={}", mode.to_ascii_lowercase())),
+            ("ssl-root-cert" | "ssl-ca", file) => pairs.push(format!("sslrootcert={file}")),
+            ("ssl-cert", file) => pairs.push(format!("sslcert={file}")),
+            ("ssl-key", file) => pairs.push(format!("sslkey={file}")),
+            _ => pairs.push(pair.to_owned()),
+        }
+    }
+    if !options.is_empty() {
+        pairs.insert(0, format!("options={}", options.join("%20")));
+    }
     // For libpq a plus is not a space.
     Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
+}
+
+fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
+    for (name, variable, harmless, advice) in REFUSED_PARAMETERS {
+        let (source, value) = match parameters.get(name) {
+            Some(value) => (format!("the parameter {name}"), value.into()),
+            None => (
+                format!("the variable {variable}"),
+                env::var_os(variable).unwrap_or_default(),
+            ),
+        };
+        if !value.is_empty() && !harmless.iter().any(|harmless| value == *harmless) {
+            return Err(invalid(format!(
+                "{source} chooses or verifies the server in a way that is not supported; {advice}, and then unset it"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The value of a parameter, or else that from another part of the URL, or else that of the environment.
@@ -159,31 +251,89 @@ fn setting(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Op
         .filter(|value| !value.is_empty())
 }
 
-fn hosts(url: &ServerUrl<'_>) -> Result<Vec<(String, u16)>, Error> {
-    let parameters = &url.parameters;
-    let authority = url.login_and_hosts().1;
-    let last_port = authority.rsplit_once(':').map(|(_, port)| port.to_owned());
-    let has_hosts = parameters.get("host").is_none() && !authority.is_empty() && !authority.starts_with(':');
-    let port = setting(parameters, "port", last_port.filter(|_| !has_hosts)).map_or(Ok(5432), |port| port.parse());
-    let port = port.map_err(|_| invalid("port must be one number; write several as host:port,host:port"))?;
-    let hosts = if has_hosts {
-        let decoded = |(host, port): (String, u16)| Ok((decode(&host)?, port));
-        url.hosts(port)?
-            .into_iter()
-            .map(decoded)
-            .collect::<Result<_, Error>>()?
-    } else {
-        let is_local = Path::new(SOCKET_FOLDER).is_dir();
-        let hosts = setting(parameters, "host", None);
-        let hosts = hosts
-            .as_deref()
-            .unwrap_or(if is_local { SOCKET_FOLDER } else { "localhost" });
-        Vec::from_iter(hosts.split(',').map(|host| (host.to_owned(), port)))
+/// Returns where to connect. If `hostaddr` replaces a host, `tls` gets the host's name.
+fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Result<Vec<(String, u16)>, Error> {
+    let (parameters, (hosts_in_url, ports_in_url)) = (&url.parameters, hosts_and_ports(url)?);
+    let list = |name, in_url| {
+        let values = setting(parameters, name, in_url);
+        Vec::from_iter(values.iter().flat_map(|values| values.split(',')).map(str::to_owned))
     };
-    if hosts.len() > 1 && hosts.iter().any(|(host, _)| host.starts_with('/')) {
+    let names_host = hosts_in_url.is_some() || parameters.get("host").is_some();
+    let (mut hosts, addresses) = (list("host", hosts_in_url), list("hostaddr", None));
+    if names_host && !addresses.is_empty() && parameters.get("hostaddr").is_none() && hosts != addresses {
+        return Err(invalid(
+            "libpq would connect to PGHOSTADDR, and sqlx to the URL's host; add hostaddr= with the address that the \
+             application uses, or unset the variable",
+        ));
+    }
+    if hosts.is_empty() {
+        hosts.resize(addresses.len().max(1), String::new());
+    }
+    if !addresses.is_empty() {
+        replace_by_addresses(&mut hosts, addresses, tls)?;
+    }
+    for host in hosts.iter_mut().filter(|host| host.is_empty()) {
+        let is_local = Path::new(SOCKET_FOLDER).is_dir();
+        host.push_str(if is_local { SOCKET_FOLDER } else { "localhost" });
+    }
+    if hosts.len() > 1 && hosts.iter().any(|host| host.starts_with('/')) {
         return Err(invalid("a unix socket must be the only host"));
     }
-    Ok(hosts)
+    let number = |port: &String| match &**port {
+        "" => Some(DEFAULT_PORT),
+        port => port.parse().ok().filter(|port| *port > 0),
+    };
+    let ports: Option<Vec<u16>> = list("port", ports_in_url).iter().map(number).collect();
+    let ports = match ports.as_deref() {
+        Some([]) => &[DEFAULT_PORT][..],
+        Some(ports) if ports.len() == 1 || ports.len() == hosts.len() => ports,
+        _ => return Err(invalid("port must be one number, or one number for each host")),
+    };
+    Ok(hosts.into_iter().zip(ports.iter().copied().cycle()).collect())
+}
+
+/// Turns `one:1,two` into the values `one,two` and `1,` of the parameters `host` and `port`, as libpq does.
+fn hosts_and_ports(url: &ServerUrl<'_>) -> Result<(Option<String>, Option<String>), Error> {
+    let (_, authority) = url.login_and_hosts();
+    if authority.is_empty() || authority.starts_with(':') {
+        return Ok((None, authority.strip_prefix(':').map(str::to_owned)));
+    }
+    let hosts = Vec::from_iter(url.hosts(DEFAULT_PORT)?.into_iter().map(|(host, _)| host)).join(",");
+    let ports = authority.split(',').map(|address| match address.rsplit_once(':') {
+        Some((_, port)) if !port.ends_with(']') => port,
+        _ => "",
+    });
+    let ports = Vec::from_iter(ports).join(",");
+    Ok((Some(decode(&hosts)?), Some(ports).filter(|ports| !ports.is_empty())))
+}
+
+/// Applies `hostaddr`, with which a host is only the name that the server's certificate must have.
+fn replace_by_addresses(
+    hosts: &mut [String],
+    addresses: Vec<String>,
+    tls: Option<&mut TlsSettings>,
+) -> Result<(), Error> {
+    let is_valid = |address: &String| address.is_empty() || address.parse::<IpAddr>().is_ok();
+    if addresses.len() != hosts.len() || !addresses.iter().all(is_valid) {
+        return Err(invalid("hostaddr must have one IP address for each host"));
+    }
+    if let Some(tls) = tls.filter(|tls| tls.server_name.is_none()) {
+        if hosts.iter().all(|host| *host == hosts[0]) {
+            tls.server_name = Some(hosts[0].clone()).filter(|host| !host.is_empty() && !host.starts_with('/'));
+        } else if tls.certificate_check == CertificateCheck::IssuerAndName {
+            return Err(invalid(
+                "with hostaddr, the certificates of all hosts must share one name; give it as tls-server-name",
+            ));
+        }
+    }
+    for (host, address) in hosts
+        .iter_mut()
+        .zip(addresses)
+        .filter(|(_, address)| !address.is_empty())
+    {
+        *host = address;
+    }
+    Ok(())
 }
 
 /// As in libpq, a certificate is checked only on request: by `sslmode`, or by naming an authority.
@@ -238,7 +388,7 @@ mod tests {
                 false,
             ),
             (
-                "postgres://u@a:6543/db?pgbouncer=true&schema=public",
+                "postgres://u@a:6543/db?pgbouncer=true&schema=chatbot",
                 "a:6543",
                 Prefer,
                 false,
@@ -280,7 +430,7 @@ mod tests {
             ("postgres://a?sslmode=verify-ca", "sslrootcert"),
             ("postgres://a?sslmode=disable&tls-ca=hunter2", "TLS settings"),
             ("postgres://a?gssencmode=require", "GSSAPI"),
-            ("postgres://a?schema=hunter2;drop", "a-z"),
+            ("postgres://a?lockkeeper-schema=hunter2;drop", "a-z"),
             ("postgres://a?host=/run,b", "only host"),
         ] {
             let message = PostgresConfig::from_url(url).unwrap_err().to_string();

@@ -81,11 +81,25 @@ impl PostgresServers {
         connection::column(&row, 0)
     }
 
+    /// Why opening a session would be refused, or would install the schema.
+    pub(crate) async fn obstacle(&self) -> Option<crate::engine::StepError> {
+        let config = &self.database.search.config;
+        let checked = async {
+            let hosts = crate::connect::HostSearch::of(&config.session.members);
+            let connection = connection::PostgresConnection::open(config, hosts, None, true).await?;
+            let schema = &config.quoted_schema;
+            let check = format!("SELECT '{schema}.version_1'::regproc; EXPLAIN DELETE FROM {schema}.entry");
+            connection.execute(&check).await
+        };
+        checked.await.err()
+    }
+
     /// Whether `LISTEN` succeeds and delivers nothing, as through a pooler.
     pub(crate) async fn drops_notifications(&self) -> bool {
-        matches!(
-            listen::listen(&self.database, calls::random_id(), Arc::new(|_| {})).await,
-            Ok(None)
-        )
+        self.obstacle().await.is_none()
+            && matches!(
+                listen::listen(&self.database, calls::random_id(), Arc::new(|_| {})).await,
+                Ok(None)
+            )
     }
 }

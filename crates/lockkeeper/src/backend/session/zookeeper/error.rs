@@ -42,7 +42,7 @@ pub(super) fn step_error(error: &DriverError, address: &str) -> StepError {
         | DriverError::NodeExists
         | DriverError::NotEmpty => (
             Refusal::Other,
-            "another program uses this node, so choose another name or path",
+            "another program uses this node, perhaps as a lock; find out which, and leave the node as it is",
         ),
         // The driver reports this for the requests of a connection that the client has closed.
         DriverError::UnexpectedError(_) => return step_error(&DriverError::ConnectionLoss, address),

@@ -49,7 +49,10 @@ impl Subject {
                 let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
                 server.sql(&crate::postgres::schema(&schema).unwrap()).await;
                 let relay = server.relay();
-                let url = format!("{}?schema={schema}", PostgresServer::url_of(&[relay.address()]));
+                let url = format!(
+                    "{}?lockkeeper-schema={schema}",
+                    PostgresServer::url_of(&[relay.address()])
+                );
                 (Flavour::Postgres, url, relay)
             }
             Where::Real(flavour) => {

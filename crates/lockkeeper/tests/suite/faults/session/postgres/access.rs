@@ -4,7 +4,7 @@ use std::fs::read_to_string;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use lockkeeper::{Credentials, Error, Keeper, Refusal};
+use lockkeeper::{Credentials, Error, Keeper, Refusal, StoreUrl};
 use lockkeeper_testkit::{Authority, Identity, Need, PostgresServer, assert_invalid, needs, with_parameters};
 
 use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
@@ -41,6 +41,8 @@ async fn each_sslmode_checks_what_libpq_checks() {
         format!("sslmode=require&{ours}"),
         format!("sslmode=verify-ca&{ours}"),
         format!("sslmode=verify-full&{ours}&host=localhost&port={port}"),
+        format!("sslmode=verify-full&{ours}&host=localhost&hostaddr=127.0.0.1"),
+        format!("ssl-mode=REQUIRE&user=certified&ssl-cert={certificate}&ssl-key={key}"),
         format!("sslmode=require&user=certified&sslcert={certificate}&sslkey={key}"),
         "user=bound&password=secret&channel_binding=require".to_owned(),
     ] {
@@ -154,7 +156,7 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
 }
 
 #[test(stores, multi_thread)]
-async fn the_unix_socket_leads_to_the_same_locks() {
+async fn each_form_of_the_url_leads_to_the_same_locks() {
     let site = site().await;
     let _guard = lock(&quiet(&site.url()).await, "a").await;
     let (server, schema) = (site.postgres(), &site.root);
@@ -162,10 +164,49 @@ async fn the_unix_socket_leads_to_the_same_locks() {
     for url in [
         format!("postgresql:///postgres?host={folder}&port={port}&user=postgres"),
         format!("postgres://postgres@{}:{port}/postgres", folder.replace('/', "%2F")),
+        format!("postgres://postgres@db.invalid:{port}/postgres?hostaddr=127.0.0.1"),
+        format!("postgres://postgres@/postgres?hostaddr=127.0.0.1&port={port}"),
+        format!("postgres://postgres@127.0.0.1:1/shop?port={port}&dbname=postgres"),
+        format!("postgres://postgres@/postgres?host=127.0.0.1,127.0.0.1&port=1,{port}"),
+        format!("postgres://postgres@[::1]:{port},two:1/postgres?host=127.0.0.1,127.0.0.1"),
+        server.url() + "?schema=chatbot&sslsni=1&gssencmode=disable",
+        server.url() + "?options[search_path]=chatbot,+public&options%5Bwork_mem%5D=8MB",
+        server.url() + "?options=-c+search_path%3Dchatbot&options=-c%20work_mem%3D8MB",
     ] {
         assert!(
-            is_busy(&quiet(&with_parameters(&url, &format!("schema={schema}"))).await, "a").await,
+            is_busy(
+                &quiet(&with_parameters(&url, &format!("lockkeeper-schema={schema}"))).await,
+                "a"
+            )
+            .await,
             "two holders"
+        );
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn the_applications_schema_is_left_alone() {
+    let server = PostgresServer::start().await;
+    server
+        .sql("CREATE SCHEMA chatbot; CREATE TABLE chatbot.session ()")
+        .await;
+    let _guard = lock(&quiet(&(server.url() + "?schema=chatbot")).await, "a").await;
+    assert!(is_busy(&quiet(&server.url()).await, "a").await, "two holders");
+}
+
+#[test]
+fn a_setting_that_cannot_be_followed_is_refused() {
+    for (parameters, advice) in [
+        ("service=shop", "the service's host"),
+        ("sslcrl=/revoked", "not supported"),
+        ("port=1,2,3", "one number for each host"),
+        ("hostaddr=10.0.0.1", "one IP address for each host"),
+        ("hostaddr=one,two", "one IP address for each host"),
+        ("hostaddr=10.0.0.1,10.0.0.2&sslmode=verify-full", "share one name"),
+    ] {
+        assert_invalid(
+            StoreUrl::parse(&format!("postgres://one,two/shop?{parameters}")),
+            advice,
         );
     }
 }

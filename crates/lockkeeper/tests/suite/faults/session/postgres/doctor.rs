@@ -4,7 +4,7 @@ use lockkeeper::postgres::schema;
 use lockkeeper::{Diagnosis, Keeper, Verdict};
 use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, with_parameters};
 
-use super::site;
+use super::{is_busy, quiet, site};
 
 async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
     let url = with_parameters(url, "connect-limit=20s");
@@ -63,7 +63,15 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
 /// From rails/rails#31190.
 #[test(stores, multi_thread)]
 async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
-    let diagnoses = diagnose(&PgBouncer::shared().await.fresh_url(), Some("order")).await;
+    let (url, site) = (PgBouncer::shared().await.fresh_url(), site().await);
+    assert!(!is_busy(&quiet(&url).await, "a").await);
+    site.sql(&format!(
+        "CREATE SCHEMA shop_{0}; CREATE TABLE shop_{0}.stock ()",
+        site.root
+    ))
+    .await;
+    let diagnoses = diagnose(&url, Some("order")).await;
+    assert_found(&diagnoses, "shared-pool", "the application's pool");
     assert_found(&diagnoses, "pooler", "notifications do not arrive");
     assert_eq!(
         found(&diagnoses, "cannot-lock").or(found(&diagnoses, "cannot-operate")),
@@ -74,12 +82,15 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
         .iter()
         .filter(|trial| trial.verdict == Verdict::Works);
     assert!(works.count() > 0, "{diagnoses:#?}");
-    assert_eq!(found(&diagnose(&site().await.url(), None).await, "pooler"), None);
+    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    let direct = diagnose(&site.url(), None).await;
+    assert_eq!(found(&direct, "pooler").or(found(&direct, "shared-pool")), None);
 }
 
 #[test(stores, multi_thread)]
 async fn it_reports_unsafe_settings_and_an_old_snapshot() {
     let server = PostgresServer::builder().setting("autovacuum", "off").start().await;
+    server.sql(&schema("lockkeeper").unwrap()).await;
     let client = server.client().await;
     let pid = client
         .sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_backend_pid()")
@@ -117,7 +128,81 @@ async fn it_reports_missing_rights() {
     grant("SELECT, INSERT, UPDATE ON ALL TABLES IN").await;
     assert_found(&diagnose(&url, None).await, "missing-rights", "DELETE on entry");
     grant("DELETE ON ALL TABLES IN").await;
+    grant("EXECUTE ON ALL PROCEDURES IN").await;
     let diagnoses = diagnose(&url, None).await;
     assert_eq!(found(&diagnoses, "missing-rights"), None);
     assert_found(&diagnoses, "no-fence", "fence");
+}
+
+#[test(stores, multi_thread)]
+async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
+    let server = PostgresServer::start().await;
+    // A sequence also counts the statements that are rolled back.
+    let count_ddl = "CREATE SEQUENCE ddl; CREATE FUNCTION count_ddl() RETURNS event_trigger LANGUAGE plpgsql
+        AS $$ BEGIN PERFORM nextval('public.ddl'); END $$;
+        CREATE EVENT TRIGGER count_ddl ON ddl_command_start EXECUTE FUNCTION count_ddl()";
+    server.sql(count_ddl).await;
+    let diagnoses = diagnose(&server.url(), Some("order")).await;
+    assert_eq!(server.sql("SELECT is_called FROM ddl").await, ["f"]);
+    assert_found(&diagnoses, "trials-skipped", "lockkeeper is not installed");
+    assert_eq!(diagnoses[0].trials, []);
+
+    server.sql(&schema("locks").unwrap()).await;
+    server.sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
+    let diagnoses = diagnose(&server.url(), None).await;
+    assert_found(&diagnoses, "publication", "everything would include");
+    assert_found(&diagnoses, "other-schemas", "has locks in locks");
+
+    let url = server.url() + "?lockkeeper-schema=locks";
+    server
+        .sql("DROP PUBLICATION everything; CREATE PUBLICATION chosen FOR TABLE locks.fence")
+        .await;
+    assert_eq!(found(&diagnose(&url, None).await, "publication"), None);
+    server.sql("ALTER PUBLICATION chosen ADD TABLE locks.entry").await;
+    assert_found(&diagnose(&url, None).await, "publication", "chosen includes");
+    if !diagnoses[0].version.starts_with("PostgreSQL 14") {
+        server.sql("ALTER PUBLICATION chosen SET TABLES IN SCHEMA locks").await;
+        assert_found(&diagnose(&url, None).await, "publication", "chosen includes");
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn it_skips_the_trials_where_it_can_only_read() {
+    let site = site().await;
+    let role = &site.root;
+    site.postgres().sql(&schema(role).unwrap()).await;
+    site.sql(&format!("CREATE USER {role} IN ROLE pg_read_all_data")).await;
+    for (parameter, id, text) in [
+        (&*format!("user={role}"), "missing-rights", "INSERT"),
+        ("options[default_transaction_read_only]=on", "read-only", "read-only"),
+    ] {
+        let diagnoses = diagnose(&with_parameters(&site.url(), parameter), Some("order")).await;
+        assert_found(&diagnoses, id, text);
+        assert_found(&diagnoses, "trials-skipped", "skipped: ");
+        assert_eq!(diagnoses[0].trials, []);
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn it_reports_what_an_administrator_should_change() {
+    let site = site().await;
+    let role = &site.root;
+    site.postgres().sql(&schema(role).unwrap()).await;
+    let changes = format!(
+        "CREATE USER {role} CONNECTION LIMIT 3; ALTER USER {role} SET log_min_duration_statement = 0;
+        GRANT CREATE ON SCHEMA {role} TO PUBLIC; ALTER TABLE lockkeeper.entry ENABLE ROW LEVEL SECURITY;
+        UPDATE pg_class SET reltuples = 200000 WHERE oid = 'lockkeeper.fence'::regclass;
+        CREATE FUNCTION lockkeeper.version_12() RETURNS integer LANGUAGE sql RETURN 12"
+    );
+    site.sql(&changes).await;
+    let diagnoses = diagnose(&with_parameters(&site.url(), &format!("user={role}")), None).await;
+    assert_found(&diagnoses, "few-connections", "of the 3 connections");
+    assert_found(&diagnoses, "log-volume", "log_min_duration_statement = 0");
+    assert_found(&diagnoses, "open-schema", role);
+    assert_found(&diagnoses, "row-security", "entry");
+    assert_found(&diagnoses, "large-fence", "200000 rows");
+    assert!(
+        diagnoses[0].version.contains("schema version 12 (oldest client: 1)"),
+        "{diagnoses:#?}"
+    );
 }

@@ -1,0 +1,82 @@
+-- What the doctor knows about one server, as JSON. $1 is the name of Lockkeeper's schema.
+-- It reads only the catalog, so it runs no code that another role may have written.
+WITH ours AS (
+    SELECT oid, nspacl FROM pg_namespace WHERE nspname = $1
+), lock_tables AS (
+    SELECT c.oid, relname, relrowsecurity FROM pg_class c JOIN ours ON ours.oid = relnamespace
+    WHERE relname IN ('session', 'entry', 'record', 'counter')
+), installed AS (
+    SELECT n.oid, nspname, max(substr(proname, 9)::int) AS version, min(substr(proname, 9)::int) AS oldest_client
+    FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace
+    WHERE proname ~ '^version_[0-9]{1,9}$'
+        AND EXISTS (SELECT FROM pg_class WHERE relnamespace = n.oid AND relname = 'entry')
+    GROUP BY n.oid, nspname
+), snapshots (owner, age) AS (
+    SELECT 'the backend with pid ' || pid || coalesce(' (' || nullif(application_name, '') || ')', ''),
+        greatest(age(backend_xmin), age(backend_xid))
+    FROM pg_stat_activity WHERE datname = current_database() OR datname IS NULL
+    UNION ALL SELECT 'the replication slot ' || slot_name, age(xmin) FROM pg_replication_slots
+    UNION ALL SELECT 'the prepared transaction ' || quote_literal(gid), age(transaction)
+    FROM pg_prepared_xacts WHERE database = current_database()
+), other_clients AS (
+    SELECT datid, usesysid FROM pg_stat_activity
+    WHERE datid IS NOT NULL AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
+), connection_limits (setting, allowed, used) AS (
+    SELECT 'max_connections',
+        current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+            - coalesce(current_setting('reserved_connections', true)::int, 0),
+        (SELECT count(*) FROM other_clients)
+    UNION ALL SELECT 'the CONNECTION LIMIT of the role', rolconnlimit,
+        (SELECT count(*) FROM other_clients WHERE usesysid = r.oid)
+    FROM pg_roles r WHERE rolname = session_user AND rolconnlimit >= 0
+    UNION ALL SELECT 'the CONNECTION LIMIT of the database', datconnlimit,
+        (SELECT count(*) FROM other_clients WHERE datid = d.oid)
+    FROM pg_database d WHERE datname = current_database() AND datconnlimit >= 0
+)
+SELECT json_build_object(
+    'version', split_part(current_setting('server_version'), ' ', 1),
+    'is_standby', pg_is_in_recovery(),
+    'is_read_only', current_setting('default_transaction_read_only')::bool,
+    'syncs', current_setting('fsync')::bool,
+    'vacuums', current_setting('autovacuum')::bool,
+    'is_synchronous', current_setting('synchronous_standby_names') <> '',
+    'is_confirmed', EXISTS (SELECT FROM pg_stat_replication WHERE coalesce(sync_state IN ('sync', 'quorum'), true)),
+    'standbys', greatest(
+        (SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datname IS NULL),
+        (SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical')),
+    'oldest_snapshot', (SELECT json_build_array(owner, age) FROM snapshots WHERE age > 0 ORDER BY age DESC LIMIT 1),
+    'connection_limits', (SELECT json_agg(json_build_array(setting, allowed, used)) FROM connection_limits),
+    'logging', ARRAY(
+        SELECT name || ' = ' || value
+        FROM (VALUES ('log_statement', 'all'), ('log_min_duration_statement', '0'), ('log_duration', 'on')) s (name, value)
+        WHERE current_setting(name) = value),
+    'schema', $1,
+    'schema_versions', (SELECT json_build_array(version, oldest_client) FROM installed WHERE nspname = $1),
+    'other_schemas', ARRAY(SELECT nspname FROM installed WHERE nspname <> $1 ORDER BY oid LIMIT 10),
+    'is_open_to_all', EXISTS (SELECT FROM ours, aclexplode(nspacl) WHERE grantee = 0 AND privilege_type = 'CREATE'),
+    'row_security', ARRAY(SELECT relname FROM lock_tables WHERE relrowsecurity ORDER BY 1),
+    'publications', ARRAY(
+        SELECT pubname::text FROM pg_publication p WHERE puballtables
+            OR EXISTS (SELECT FROM pg_publication_rel JOIN lock_tables t ON t.oid = prrelid WHERE prpubid = p.oid)
+        -- PostgreSQL 14 lacks the catalog of published schemas, so the query cannot select from it.
+        UNION SELECT (pg_identify_object_as_address(classid, objid, 0)).object_args[1]
+        FROM pg_depend JOIN ours ON ours.oid = refobjid
+        WHERE refclassid = 'pg_namespace'::regclass AND classid = to_regclass('pg_publication_namespace')
+        ORDER BY 1),
+    'fence_rows', (SELECT reltuples::bigint FROM pg_class JOIN ours ON ours.oid = relnamespace WHERE relname = 'fence'),
+    'missing_rights', ARRAY(
+        SELECT 'USAGE on the schema' FROM ours WHERE NOT has_schema_privilege(oid, 'USAGE')
+        UNION ALL SELECT 'CREATE, as the schema is missing' WHERE NOT EXISTS (SELECT FROM lock_tables)
+            AND NOT coalesce((SELECT has_schema_privilege(oid, 'CREATE') FROM ours),
+                has_database_privilege(current_database(), 'CREATE'))
+        UNION ALL SELECT string_agg(needed, ', ') || ' on ' || relname
+        FROM lock_tables, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) needed
+        WHERE NOT has_table_privilege(oid, needed) GROUP BY relname
+        UNION ALL SELECT 'EXECUTE on ' || proname FROM pg_proc p JOIN ours ON ours.oid = pronamespace
+        WHERE prokind = 'p' AND NOT has_function_privilege(p.oid, 'EXECUTE')),
+    'may_fence', (SELECT bool_and(has_function_privilege(p.oid, 'EXECUTE'))
+        FROM pg_proc p JOIN ours ON ours.oid = pronamespace WHERE proname = 'fence'),
+    'application_table', (SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$)'
+            AND n.oid NOT IN (SELECT oid FROM installed) AND has_table_privilege(c.oid, 'INSERT, UPDATE') LIMIT 1)
+)::text

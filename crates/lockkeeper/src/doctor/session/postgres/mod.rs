@@ -1,0 +1,143 @@
+//! Diagnoses PostgreSQL: what a failover does, and what slows or blocks the keeper.
+//!
+//! The [`facts`] come from the catalog alone. The doctor opens a session only where that installs nothing.
+
+mod facts;
+mod schema;
+mod server;
+
+use futures_util::future::join_all;
+use tokio_postgres::config::SslMode;
+
+use self::facts::{PostgresFacts, survey};
+use super::{SessionFacts, SettingsReport};
+use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
+use crate::backend::session::store::SessionFuture;
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
+use crate::engine::StepError;
+
+const ONE_SERVER: Guarantee = Guarantee {
+    id: "P11",
+    deployment: "one PostgreSQL server",
+    promise: "a lock is exclusive until the guard's deadline, and tokens increase, even across a crash",
+    breaks: "the loss of synced writes, a restore from a backup, or a failover to an asynchronous standby",
+};
+
+const ASYNCHRONOUS: Guarantee = Guarantee {
+    id: "P12",
+    deployment: "PostgreSQL with an asynchronous standby",
+    promise: "a lock is exclusive until the guard's deadline, as long as there is no failover",
+    breaks: "a failover, which can give two holders",
+};
+
+const SYNCHRONOUS: Guarantee = Guarantee {
+    id: "P13",
+    deployment: "PostgreSQL with a synchronous standby",
+    promise: "a lock is exclusive until the guard's deadline, and tokens increase, even across a failover",
+    breaks: "the promotion of a standby that has not confirmed every commit, or clocks that differ between the servers",
+};
+
+/// Returns the diagnosis of the primary, followed by those of the other hosts in the URL.
+pub(super) async fn diagnose(
+    servers: &PostgresServers,
+    session: SessionFuture<'_, SessionFacts>,
+) -> Result<SettingsReport, StepError> {
+    let config = servers.config();
+    let surveys = join_all(config.session.members.iter().map(|host| survey(servers, host))).await;
+    let mut hosts = Vec::from_iter(config.session.addresses().into_iter().zip(surveys));
+    let is_primary = |(_, facts): &(_, Result<PostgresFacts, _>)| facts.as_ref().is_ok_and(|facts| !facts.is_standby);
+    let primaries = hosts.iter().filter(|host| is_primary(host)).count();
+    let (server, facts) = hosts.remove(hosts.iter().position(is_primary).unwrap_or(0));
+    let (facts, mut out) = (facts?, Findings::default());
+    let mut version = format!("PostgreSQL {}, primary", facts.version);
+    if let Some((current, oldest_client)) = facts.schema_versions {
+        version += &format!(", schema version {current} (oldest client: {oldest_client})");
+    }
+    let obstacle = servers.obstacle().await;
+    let allows_trials = obstacle.is_none();
+    match obstacle {
+        Some(error) if facts.is_standby => return Err(error),
+        Some(error) => schema::report_skipped_trials(&facts, error, &mut out),
+        // The findings or the trials explain an error.
+        None => {
+            if let Ok((timeout, findings)) = session.await {
+                version += &format!(", session timeout {timeout:?}");
+                out = findings;
+            }
+        }
+    }
+    let standbys = facts.standbys.max(hosts.len() + 1 - primaries.max(1));
+    let guarantee = check_failover(&facts, standbys, primaries, &mut out);
+    schema::check(config, &facts, &mut out);
+    server::check(&facts, &mut out);
+    check_security(config, &mut out);
+    if servers.drops_notifications().await {
+        server::report_pooler(&facts, &mut out);
+    }
+    let others = hosts.into_iter().map(|(server, facts)| match facts {
+        Ok(facts) => {
+            let role = if facts.is_standby { "standby" } else { "primary" };
+            let version = format!("PostgreSQL {}, {role}", facts.version);
+            Diagnosis::new(server, version, Some(guarantee), Findings::default())
+        }
+        Err(error) => Diagnosis::failed(
+            server,
+            &error.into_nameless_error("connecting").to_string(),
+            report_unavailable,
+        ),
+    });
+    let whole = Diagnosis::new(server, version, Some(guarantee), out);
+    Ok(([whole].into_iter().chain(others).collect(), allows_trials))
+}
+
+fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out: &mut Findings) -> Guarantee {
+    if primaries > 1 {
+        out.add(Warning, "several-primaries", "several hosts in the URL accept writes")
+            .why("Unless they lead to one server, clients that connect to different ones do not exclude each other.")
+            .remedy("Name only one primary and its standbys, and stop a deposed primary.");
+    }
+    let found = format!("the server has {}", counted(standbys as u64, "standby"));
+    match (facts.is_synchronous, standbys) {
+        (false, 0) => return ONE_SERVER,
+        (false, _) => {
+            out.add(Warning, "asynchronous-standby", &format!("{found}, and waits for none"))
+                .why("A failover can lose a lock, which is then granted twice.")
+                .remedy("Set synchronous_standby_names, or call lockkeeper.fence in the transactions under a lock.");
+            return ASYNCHRONOUS;
+        }
+        (true, _) if !facts.is_confirmed => out
+            .add(
+                Serious,
+                "no-standby",
+                "the server waits for a synchronous standby, and has none",
+            )
+            .why("No lock can be acquired or renewed.")
+            .remedy("Start the standby, or correct its name in synchronous_standby_names. If it was promoted, stop this server."),
+        (true, ..=1) => {}
+        (true, _) => out
+            .add(Note, "several-standbys", &found)
+            .why("A failover gives two holders if it promotes one that has not confirmed every commit.")
+            .remedy("Let the failover tool promote only a synchronous standby."),
+    }
+    SYNCHRONOUS
+}
+
+fn check_security(config: &PostgresConfig, out: &mut Findings) {
+    let is_safe = config.driver.get_ssl_mode() == SslMode::Require && config.checks_certificate();
+    if !is_safe && !config.session.is_local() {
+        out.add(
+            Warning,
+            "unverified-server",
+            "the client does not insist on a verified certificate",
+        )
+        .why("With sslmode=require or weaker, an attacker on the network can pose as the server.")
+        .remedy("Use sslmode=verify-full, with sslrootcert=FILE for a private authority.");
+    }
+}
+
+fn report_unavailable(error: &str, out: &mut Findings) {
+    out.add(Warning, "host-unavailable", error)
+        .why("If this host becomes the primary, the keeper cannot follow.")
+        .remedy("If the server is down, start it as a standby. If it runs, check the network and the cause above.");
+}

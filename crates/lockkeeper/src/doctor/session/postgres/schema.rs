@@ -1,0 +1,114 @@
+//! Checks Lockkeeper's schema: who may use it, who else receives its rows, and whether it is the only one.
+
+use super::facts::PostgresFacts;
+use crate::backend::session::postgres::PostgresConfig;
+use crate::backend::session::postgres::error::rights_advice;
+use crate::doctor::report::Findings;
+use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
+
+/// This many rows take about 15 MB.
+const MANY_FENCE_ROWS: i64 = 100_000;
+
+pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
+    check_rights(config, facts, out);
+    check_publications(facts, out);
+    if !facts.other_schemas.is_empty() {
+        let (ours, others) = (&facts.schema, facts.other_schemas.join(", "));
+        let found = format!("the URL leads to the schema {ours}, and this database has locks in {others}");
+        out.add(facts.schema_versions.map_or(Warning, |_| Note), "other-schemas", &found)
+            .why("Clients exclude each other only if they use the same schema.")
+            .remedy("Check that all clients that share a lock have the same lockkeeper-schema in their URL.");
+    }
+    if let Some(rows @ MANY_FENCE_ROWS..) = facts.fence_rows {
+        out.add(Note, "large-fence", &format!("the table fence has about {rows} rows"))
+            .why("It keeps a row for each name that was ever fenced.")
+            .remedy("Let the schema's owner run SELECT lockkeeper.prune_fence('30 days') regularly.");
+    }
+}
+
+/// Says why the doctor has opened no session.
+pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, out: &mut Findings) {
+    if facts.schema_versions.is_none() {
+        let found = format!(
+            "the trials were skipped, because the schema {} is not installed",
+            facts.schema
+        );
+        out.add(Note, "trials-skipped", &found)
+            .why("The doctor creates no tables. The first call that acquires a lock does.")
+            .remedy(
+                "If clients already use locks, compare their URL with this one. Otherwise repeat this once they do.",
+            );
+        return;
+    }
+    let (severity, reason) = match obstacle.cause {
+        Cause::Refused(Refusal::Unsupported, reason) => (Serious, reason),
+        Cause::Refused(_, reason) => (Warning, reason),
+        _ => (Warning, obstacle.into_nameless_error("connecting").to_string()),
+    };
+    out.add(
+        severity,
+        "trials-skipped",
+        &format!("the trials were skipped: {reason}"),
+    )
+    .why("A keeper with this URL would be refused, or would first change the schema.")
+    .remedy("See the cause above. Run the diagnosis with the role and the version that the keepers use.");
+}
+
+fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
+    if !facts.missing_rights.is_empty() {
+        let found = format!(
+            "the role lacks {}; {}",
+            facts.missing_rights.join("; "),
+            rights_advice(config)
+        );
+        out.add(Serious, "missing-rights", &found)
+            .why("Locks cannot be acquired or released.")
+            .remedy("Run these statements as the schema's owner. A role that only inspects locks needs only SELECT.");
+    } else if facts.may_fence == Some(false) {
+        out.add(Note, "no-fence", "the role may not call the function fence")
+            .why("Locks work, but this role cannot fence its transactions.")
+            .remedy("GRANT EXECUTE ON FUNCTION lockkeeper.fence TO the role.");
+    }
+    if facts.is_open_to_all {
+        out.add(
+            Serious,
+            "open-schema",
+            &format!("every role may create objects in the schema {}", facts.schema),
+        )
+        .why("Any role could make a keeper run its code, so keepers refuse the schema.")
+        .remedy("Revoke CREATE on the schema from PUBLIC, and check who owns the objects in it.");
+    }
+    if !facts.row_security.is_empty() {
+        let found = format!("row security is enabled on {}", facts.row_security.join(", "));
+        out.add(Serious, "row-security", &found)
+            .why("A policy can hide a holder, so a role to which it applies cannot use locks.")
+            .remedy("Disable row level security on these tables, and limit access with GRANT instead.");
+    }
+}
+
+fn check_publications(facts: &PostgresFacts, out: &mut Findings) {
+    for name in &facts.publications {
+        if facts.schema_versions.is_some() {
+            out.add(
+                Warning,
+                "publication",
+                &format!("the publication {name} includes Lockkeeper's tables"),
+            )
+            .why("Subscribers receive every lock and heartbeat, and one that lacks the tables stops replicating.")
+            .remedy("Run the output of `lockkeeper schema` on each subscriber, and lock only on the publisher.");
+        } else {
+            out.add(
+                Serious,
+                "publication",
+                &format!("the publication {name} would include Lockkeeper's tables"),
+            )
+            .why("A subscriber that lacks the tables would stop replicating, so keepers refuse to install them.")
+            .remedy(
+                "Run the output of `lockkeeper schema` on each subscriber. Then run it here, after \
+                     SET lockkeeper.subscribers_ready = on.",
+            );
+        }
+    }
+}
