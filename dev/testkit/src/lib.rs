@@ -13,7 +13,7 @@
 //! | [`independent`] | independent masters for a quorum |
 //! | [`managed`] | stand-ins for rented Redis: proxies, checked slots and withheld commands |
 //! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
-//! | [`postgres`] | start, crash, freeze and fail over PostgreSQL, and put PgBouncer in front of it |
+//! | [`postgres`] | start, crash, freeze and fail over PostgreSQL, and put PgBouncer or Pgpool-II in front of it |
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
 //! | [`relay`] | hold back or cut the traffic of any protocol |
@@ -70,7 +70,9 @@ pub use lockkeeper_testkit_macros::test;
 pub use managed::{ManagedRedis, Restriction};
 pub use need::Need;
 pub use port::free_address;
-pub use postgres::{PgBouncer, PostgresBuilder, PostgresServer, Replication, SqlClient, SqlError};
+pub use postgres::{
+    PgBouncer, Pgpool, PostgresBuilder, PostgresServer, Replication, SqlClient, SqlError, StatementRelay,
+};
 pub use process::Process;
 pub use proxy::{Matcher, Proxy, Rule};
 pub use relay::Relay;

@@ -1,13 +1,15 @@
-//! PostgreSQL servers that a test can crash, freeze and fail over, and PgBouncer.
+//! PostgreSQL servers that a test can crash, freeze and fail over, with PgBouncer and Pgpool-II.
 //!
 //! The programs are those on `PATH`, Debian's, or those that `.ci/stores` has installed. `LOCKKEEPER_POSTGRES` names
 //! another folder with `initdb` and `postgres`. Tests begin with `needs!(Need::Postgres)` or `needs!(Need::PgBouncer)`.
 
+mod balancer;
 mod builder;
 mod client;
 mod pooler;
 mod postmaster;
 mod programs;
+mod statements;
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -19,10 +21,12 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
+pub use balancer::Pgpool;
 pub use builder::PostgresBuilder;
 pub use client::{SqlClient, SqlError};
 pub use pooler::PgBouncer;
 use postmaster::Postmaster;
+pub use statements::StatementRelay;
 
 use crate::ensemble::Framing;
 use crate::server::wall_clock;
@@ -37,7 +41,11 @@ pub(crate) fn is_server_available() -> bool {
 }
 
 pub(crate) fn is_pooler_available() -> bool {
-    is_server_available() && is_available("PgBouncer", pooler::pooler_program().is_some())
+    is_server_available() && is_available("PgBouncer", programs::pooler_program("pgbouncer").is_some())
+}
+
+pub(crate) fn is_balancer_available() -> bool {
+    is_server_available() && is_available("Pgpool-II", programs::pooler_program("pgpool").is_some())
 }
 
 /// Whether a primary waits for its standby.

@@ -2,23 +2,15 @@
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
-use super::programs::{OTHER_USER, search_path, server_folder};
+use super::programs::{OTHER_USER, pooler_program, server_folder};
 use super::{PostgresServer, READY_LIMIT};
-use crate::ensemble::stores_folder;
 use crate::server::Running;
 use crate::{free_address, signal, wait_until};
-
-pub(super) fn pooler_program() -> Option<PathBuf> {
-    let folders = [stores_folder().join("pgbouncer"), "/usr/sbin".into()];
-    let mut programs = (folders.into_iter().chain(search_path())).map(|folder| folder.join("pgbouncer"));
-    programs.find(|program| program.is_file())
-}
 
 /// A pooler that gives each transaction any of its server connections. It lets only the user `postgres` in.
 #[derive(Debug)]
@@ -36,7 +28,7 @@ impl PgBouncer {
     /// If it does not start, with its log or with advice on installing it.
     pub async fn start(server: &PostgresServer, pool_size: usize) -> Self {
         crate::lanes::before_a_server_starts(super::is_pooler_available);
-        let program = pooler_program().expect("PgBouncer; run .ci/stores to install it");
+        let program = pooler_program("pgbouncer").expect("PgBouncer; run .ci/stores to install it");
         let (address, folder) = (free_address(), server_folder());
         // A backend that keeps the plans of hundreds of tests' schemas gets slow, so they are replaced often.
         let settings = format!(

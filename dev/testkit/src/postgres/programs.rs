@@ -48,7 +48,13 @@ static TEMPLATE: LazyLock<PathBuf> = LazyLock::new(|| {
     data
 });
 
-pub(super) fn search_path() -> Vec<PathBuf> {
+pub(super) fn pooler_program(name: &str) -> Option<PathBuf> {
+    let folders = [stores_folder().join(name), "/usr/sbin".into()];
+    let mut programs = (folders.into_iter().chain(search_path())).map(|folder| folder.join(name));
+    programs.find(|program| program.is_file())
+}
+
+fn search_path() -> Vec<PathBuf> {
     env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect()
 }
 
