@@ -1,13 +1,19 @@
 //! What only PostgreSQL needs: commits that may be lost, sessions that keepers expire, and its ways to connect.
 
 mod access;
+mod busy;
 mod commits;
+mod costs;
 mod crashes;
 mod doctor;
 mod expiry;
 mod failover;
 mod fence;
+mod installing;
+mod looking;
+mod roles;
 mod schema;
+mod tenants;
 mod watches;
 
 use std::fmt::Debug;

@@ -1,0 +1,161 @@
+//! A database that is slow, behind a load balancer, without its standby, or whose clock steps back.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use lockkeeper::{HoldState, Keeper, Lease, MutexGuard};
+use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, StatementRelay};
+use tokio::time::{sleep, timeout};
+
+use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
+use super::{PATIENCE, beating, enqueue, lock, quiet, site, try_connect};
+use crate::fixture::{soon, spawn, until};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Link {
+    Kept,
+    Cut,
+}
+
+/// The delay is longer than the default response limit, and shorter than a tenth of the default lease.
+#[test(long = [Link::Kept, Link::Cut], multi_thread)]
+async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
+    let site = site().await;
+    let pooler = StatementRelay::start(site.postgres().address()).await;
+    let network = Relay::start(pooler.address());
+    let keeper = Keeper::connect(&site.url_of(&[network.address()])).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    pooler.delay_each_by(Duration::from_millis(2_650));
+    if link == Link::Cut {
+        network.cut();
+    }
+    let loss = timeout(Duration::from_secs(45), guard.lost()).await;
+    assert!(loss.is_err(), "{loss:?}");
+    let _second = keeper.mutex("b").wait(PATIENCE).lock().await.unwrap();
+    assert_eq!(guard.state(), HoldState::Held);
+    drop(guard);
+    site.is_without("a").await;
+}
+
+/// The standby lacks even the schema, so a read that is sent there would find every lock free.
+#[test(stores = [OWNER], long = [SUPERUSER], multi_thread)]
+async fn every_keeper_behind_a_load_balancer_uses_the_primary(user: &'static str) {
+    let database = Database::start().await;
+    let standby = database.server.start_standby(Replication::Asynchronous).await;
+    let balancer = Pgpool::start(&database.server, &standby).await;
+    standby.upstream().hold();
+    let url = url_for(user, balancer.address());
+    let guard = lock(&quiet(&url).await, "a").await;
+    // The balancer chooses a server at random for each connection.
+    for _ in 0..10 {
+        let keeper = quiet(&url).await;
+        keeper.mutex("b").try_lock().await.unwrap().unlock().await.unwrap();
+        let _report = keeper.close().await;
+    }
+    let waiter = enqueue(&quiet(&url).await, "a").await;
+    guard.unlock().await.unwrap();
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
+}
+
+#[test(stores = [OWNER], long = [SUPERUSER], multi_thread)]
+async fn a_reader_behind_a_load_balancer_sees_a_hold_that_the_standby_lacks(installer: &'static str) {
+    let database = Database::start().await;
+    let holder = database.keeper(installer).await;
+    drop(lock(&holder, "b").await);
+    let standby = database.server.start_standby(Replication::Asynchronous).await;
+    let balancer = Pgpool::start(&database.server, &standby).await;
+    standby.upstream().hold();
+    let _guard = lock(&holder, "a").await;
+    for _ in 0..10 {
+        assert_eq!(look_at(&url_for(READER, balancer.address())).await, HELD);
+    }
+}
+
+/// A backend that waits for the standby outlives its client, so a cron job could use up `max_connections`.
+#[test(long, multi_thread)]
+async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
+    let database = Database::start().await;
+    let standby = database.server.start_standby(Replication::Synchronous).await;
+    let installer = database.keeper(OWNER).await;
+    lock(&installer, "a").await.unlock().await.unwrap();
+    let _report = installer.close().await;
+    drop(installer);
+    database.has_no_clients().await;
+    standby.upstream().hold();
+    for _ in 0..4 {
+        // Its end closes the connections, as the end of a process does.
+        let relay = database.server.relay();
+        let url = url_for(OWNER, relay.address());
+        let run = async |_| {
+            let attempt = async { try_connect(&url).await?.mutex("a").try_lock().await };
+            let result = timeout(Duration::from_secs(3), attempt).await;
+            assert!(!matches!(result, Ok(Ok(_))), "a failover would give two holders");
+        };
+        join_all((0..5).map(run)).await;
+    }
+    let backends = format!("SELECT wait_event FROM pg_stat_activity WHERE usename = '{OWNER}'");
+    until("at most four backends", async || {
+        let left = database.admin.sql(&backends).await;
+        if left.len() <= 4 { Ok(()) } else { Err(left) }
+    })
+    .await;
+    standby.upstream().release();
+    drop(database.lock_as(OWNER, "b").await.unwrap());
+}
+
+const LEASE_SECONDS: u32 = 9;
+const LEASE: Duration = Duration::from_secs(LEASE_SECONDS as u64);
+
+async fn holder_behind(relay: &Relay) -> MutexGuard {
+    let keeper = beating(&url_for(SUPERUSER, relay.address()), LEASE_SECONDS).await;
+    keeper.mutex("a").lease(Lease::renewed(LEASE)).lock().await.unwrap()
+}
+
+#[test(long, multi_thread)]
+async fn a_dead_holder_loses_its_lock_after_the_clock_steps_back() {
+    needs!(Need::CCompiler);
+    let server = PostgresServer::builder().own_clock().start().await;
+    let relay = server.relay();
+    let guard = holder_behind(&relay).await;
+    relay.hold();
+    server.set_clock(-3_600_000);
+    let next = timeout(3 * LEASE, lock(&quiet(&server.url()).await, "a")).await;
+    let next = next.expect("the dead holder keeps its lock");
+    assert_eq!(guard.remaining(), Duration::ZERO, "two holders");
+    assert!(next.token() > guard.token(), "a token has fallen");
+}
+
+#[test(long, multi_thread)]
+async fn a_live_holder_keeps_its_lock_after_the_clock_steps_back() {
+    needs!(Need::CCompiler);
+    let server = PostgresServer::builder().own_clock().start().await;
+    let relay = server.relay();
+    let guard = holder_behind(&relay).await;
+    server.set_clock(-3_600_000);
+    let waiter = enqueue(&quiet(&server.url()).await, "a").await;
+    sleep(3 * LEASE).await;
+    assert!(!waiter.is_finished(), "two holders");
+    guard.unlock().await.unwrap();
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
+}
+
+#[test(long, multi_thread)]
+async fn a_waiter_for_any_of_many_names_wakes_promptly() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let names = Vec::from_iter((0..1_024).map(|number| format!("slot{number}")));
+    let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
+    let mut delays = Vec::new();
+    for index in [0, 300, 500, 700, 1_000] {
+        let any = other.any_mutex(&names).wait(PATIENCE);
+        let waiter = spawn(async move { any.lock().await });
+        sleep(Duration::from_secs(4)).await;
+        guards.remove(index).unlock().await.unwrap();
+        let released = Instant::now();
+        guards.push(waiter.await.unwrap().unwrap());
+        delays.push(released.elapsed());
+    }
+    delays.sort();
+    println!("the waiter woke after {delays:?}");
+    assert!(delays[2] < Duration::from_millis(300), "{delays:?}");
+}

@@ -1,0 +1,168 @@
+//! The connections, statements and reads that keepers with the default settings cost the server.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use lockkeeper::{HoldState, Keeper};
+use lockkeeper_testkit::{PgBouncer, PostgresServer, StatementRelay};
+use tokio::time::sleep;
+
+use super::roles::{Database, OWNER, SUPERUSER, url_for};
+use super::{enqueue, lock};
+use crate::fixture::{soon, spawn};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Route {
+    Direct,
+    Pooler,
+}
+
+async fn metered_keepers(address: SocketAddr, count: u32) -> (StatementRelay, Vec<Keeper>) {
+    let (relay, mut keepers) = (StatementRelay::start(address).await, Vec::new());
+    for _ in 0..count {
+        keepers.push(Keeper::connect(&url_for(SUPERUSER, relay.address())).await.unwrap());
+    }
+    (relay, keepers)
+}
+
+#[test(long = [Route::Direct, Route::Pooler], multi_thread)]
+async fn a_quiet_keeper_costs_one_connection_and_an_idle_one_none(route: Route) {
+    const WINDOW: Duration = Duration::from_secs(10);
+    let server = PostgresServer::builder().setting("max_connections", 200).start().await;
+    let pooler = match route {
+        Route::Direct => None,
+        Route::Pooler => Some(PgBouncer::start(&server, 10).await),
+    };
+    let address = pooler.as_ref().map_or(server.address(), PgBouncer::address);
+    let (idle, idlers) = metered_keepers(address, 5).await;
+    let (holding, holders) = metered_keepers(address, 5).await;
+    let (waiting, candidates) = metered_keepers(address, 25).await;
+    // The first one has only connected.
+    for keeper in &idlers[1..] {
+        keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+    }
+    let mut guards = Vec::new();
+    for (number, keeper) in holders.iter().enumerate() {
+        guards.push(keeper.election(format!("e{number}")).campaign().await.unwrap());
+    }
+    let campaigns = Vec::from_iter(candidates.iter().map(|keeper| {
+        let election = keeper.election("e0");
+        spawn(async move { election.campaign().await })
+    }));
+
+    sleep(Duration::from_secs(30)).await;
+    let measure = async |what: &str, relay: &StatementRelay, keepers: f64| {
+        let before = relay.statements();
+        sleep(WINDOW).await;
+        let connections = f64::from(relay.connections()) / keepers;
+        let rate = f64::from(relay.statements() - before) / keepers / WINDOW.as_secs_f64();
+        println!("{route:?}, each {what} keeper: {connections:.2} connections, {rate:.2} statements a second");
+        (connections, rate)
+    };
+    let (idle, holding, waiting) = tokio::join!(
+        measure("idle", &idle, 5.0),
+        measure("holding", &holding, 5.0),
+        measure("waiting", &waiting, 25.0)
+    );
+    assert_eq!(idle, (0.0, 0.0));
+    assert!(holding.0 <= 1.0 && holding.1 <= 1.5, "{holding:?}");
+    // Behind a pooler, the waiters near the head of the queue poll faster.
+    let highest_rate = if route == Route::Pooler { 2.0 } else { 1.5 };
+    assert!(waiting.0 <= 1.0 && waiting.1 <= highest_rate, "{waiting:?}");
+
+    assert!(guards.iter().all(|guard| guard.state() == HoldState::Held));
+    assert!(!campaigns.iter().any(tokio::task::JoinHandle::is_finished));
+    drop(idlers[1].mutex("a").try_lock().await.unwrap());
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Closed,
+    Dropped,
+    Idle,
+}
+
+/// The server counts a connection as abandoned if it ends without that message.
+#[test(stores = [Ending::Closed, Ending::Dropped], long = [Ending::Idle], multi_thread)]
+async fn connections_end_with_terminate(ending: Ending) {
+    let database = Database::start().await;
+    let abandoned = async || {
+        database.has_no_clients().await;
+        database
+            .admin
+            .sql("SELECT sum(sessions_abandoned) FROM pg_stat_database")
+            .await
+    };
+    let before = abandoned().await;
+    let mut keepers = vec![database.keeper(OWNER).await, database.keeper(OWNER).await];
+    let (guard, waiter) = (lock(&keepers[0], "a").await, enqueue(&keepers[1], "a").await);
+    guard.unlock().await.unwrap();
+    waiter.await.unwrap().unwrap().unlock().await.unwrap();
+    match ending {
+        Ending::Closed => {
+            for keeper in keepers {
+                let _report = keeper.close().await;
+            }
+        }
+        Ending::Dropped => keepers.clear(),
+        Ending::Idle => {}
+    }
+    assert_eq!(abandoned().await, before);
+}
+
+#[test(long, multi_thread)]
+async fn one_connection_is_enough_to_hold_and_to_wait() {
+    let database = Database::start().await;
+    let roles = format!("CREATE ROLE limited LOGIN CONNECTION LIMIT 1 IN ROLE {OWNER}");
+    database.admin.sql(&roles).await;
+    let wanted = lock(&database.keeper(OWNER).await, "wanted").await;
+    let keeper = Keeper::connect(&database.url("limited")).await.unwrap();
+    let (guard, waiter) = (
+        keeper.mutex("a").lock().await.unwrap(),
+        enqueue(&keeper, "wanted").await,
+    );
+    // Heartbeats, polls and the listener all want the next connection.
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'limited'";
+    database.admin.sql(terminate).await;
+    sleep(Duration::from_secs(35)).await;
+    assert_eq!(guard.state(), HoldState::Held);
+    wanted.unlock().await.unwrap();
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
+    guard.unlock().await.unwrap();
+}
+
+/// A dump keeps its snapshot open, so the server cannot remove the entries that were released since.
+#[test(long, multi_thread)]
+async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
+    let database = Database::start().await;
+    let relay = database.server.relay();
+    let keeper = Keeper::connect(&url_for(OWNER, relay.address())).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let dump = database.server.client().await;
+    dump.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+    let release_many = "INSERT INTO lockkeeper.entry
+        SELECT copy.* FROM lockkeeper.entry e, generate_series(1, 100000) n,
+            jsonb_populate_record(e, jsonb_build_object('id', -n, 'owner', md5(n::text), 'name', 'old' || n)) copy
+        WHERE e.name = 'a';
+        DELETE FROM lockkeeper.entry WHERE name LIKE 'old%'";
+    database.server.sql(release_many).await;
+    let is_reported = "SELECT n_tup_del >= 100000 FROM pg_stat_user_tables WHERE relname = 'entry'";
+    database.server.wait_for_rows(is_reported, &["t"]).await;
+    database.admin.sql("SELECT pg_stat_reset()").await;
+
+    for _ in 0..5 {
+        sleep(Duration::from_secs(5)).await;
+        keeper.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    }
+    assert_eq!(guard.state(), HoldState::Held);
+    drop((relay, dump));
+    database.has_no_clients().await;
+    let counts = "SELECT unnest(ARRAY[heap_blks_read + heap_blks_hit, pg_relation_size(relid) / 8192])
+        FROM pg_statio_user_tables WHERE relname = 'entry'";
+    let counts = database.admin.sql(counts).await;
+    let [read, size] = [0, 1].map(|row| counts[row].parse::<u64>().unwrap());
+    assert!(
+        read < size / 2,
+        "the keeper has read {read} blocks of a table that has {size}"
+    );
+}

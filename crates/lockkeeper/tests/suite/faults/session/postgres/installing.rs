@@ -1,0 +1,79 @@
+//! Installing the schema neither stops the application's replication, nor locks the application out.
+
+use lockkeeper::Refusal;
+use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
+use lockkeeper_testkit::PostgresServer;
+
+use super::roles::{Database, FREE, OWNER, SUPERUSER, look_at};
+use super::{assert_refused, is_busy, lock};
+
+#[test(stores, multi_thread)]
+async fn the_owner_can_lock_and_fence_after_an_administrator_has_installed() {
+    let database = Database::start().await;
+    let _first = lock(&database.keeper(SUPERUSER).await, "a").await;
+    let keeper = database.keeper(OWNER).await;
+    assert!(is_busy(&keeper, "a").await, "two holders");
+    let guard = lock(&keeper, "b").await;
+    let fence = format!(
+        "SELECT lockkeeper.fence('b', {}); TABLE lockkeeper.holders",
+        guard.token()
+    );
+    database.sql_as(OWNER, &fence).await;
+    guard.unlock().await.unwrap();
+    assert_eq!(keeper.latch("l").try_set_count(1).await, Ok(true));
+}
+
+/// A subscriber stops for good at the first change of a table that it lacks.
+#[test(stores, multi_thread)]
+async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
+    let database = Database::on(PostgresServer::builder().setting("wal_level", "logical")).await;
+    let subscriber = PostgresServer::builder().setting("wal_retrieve_retry_interval", "100ms");
+    let (subscriber, publisher) = (subscriber.start().await, &database.admin);
+    publisher
+        .sql("CREATE TABLE orders (id integer); CREATE PUBLICATION warehouse FOR ALL TABLES")
+        .await;
+    subscriber.sql("CREATE TABLE orders (id integer)").await;
+    let source = database.url(SUPERUSER);
+    let subscribe = format!("CREATE SUBSCRIPTION copy CONNECTION '{source}' PUBLICATION warehouse");
+    subscriber.sql(&subscribe).await;
+
+    let install = schema(DEFAULT_SCHEMA).unwrap();
+    for role in [OWNER, SUPERUSER] {
+        assert_eq!(look_at(&database.url(role)).await, FREE);
+        assert_refused(database.lock_as(role, "a").await, Refusal::Unsupported, "warehouse");
+    }
+    let refusal = database.server.client().await.try_sql(&install).await.unwrap_err();
+    assert!(refusal.message.contains("warehouse"), "{refusal:?}");
+    assert!(!database.has_schema().await);
+
+    subscriber.sql(&install).await;
+    publisher.sql("SET lockkeeper.subscribers_ready = on").await;
+    publisher.sql(&install).await;
+    database.lock_as(OWNER, "a").await.unwrap().unlock().await.unwrap();
+    subscriber
+        .wait_for_rows("SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel", &["t"])
+        .await;
+    publisher.sql("INSERT INTO orders VALUES (1)").await;
+    subscriber.wait_for_rows("TABLE orders", &["1"]).await;
+}
+
+#[test(stores, multi_thread)]
+async fn only_a_publication_that_would_include_the_tables_prevents_installing() {
+    let database = Database::start().await;
+    let admin = &database.admin;
+    admin
+        .sql("CREATE TABLE orders (); CREATE PUBLICATION harmless FOR TABLE orders")
+        .await;
+    // PostgreSQL 14 cannot publish a schema.
+    if admin.sql("SELECT to_regclass('pg_publication_namespace')").await != [""] {
+        database.sql_as(OWNER, "CREATE SCHEMA lockkeeper").await;
+        admin
+            .sql("CREATE PUBLICATION warehouse FOR TABLES IN SCHEMA lockkeeper")
+            .await;
+        assert_refused(database.lock_as(OWNER, "a").await, Refusal::Unsupported, "warehouse");
+        admin
+            .sql("ALTER PUBLICATION warehouse SET TABLES IN SCHEMA public")
+            .await;
+    }
+    drop(database.lock_as(OWNER, "a").await.unwrap());
+}

@@ -1,0 +1,247 @@
+//! Other roles of the database gain no right through a keeper, and cannot disturb its locks.
+
+use std::time::Duration;
+
+use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
+use lockkeeper::{HoldState, Refusal};
+use lockkeeper_testkit::{PostgresServer, wait_until};
+use tokio::time::sleep;
+
+use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look, look_at, url_for};
+use super::{HOUR, PATIENCE, assert_refused, enqueue, lock, quiet, try_connect};
+use crate::fixture::soon;
+
+/// The log keeps the alarm after a rollback, and in a read-only transaction. The planner calls an immutable function
+/// even if no row is read. Planted code could undo a `SET ROLE`, so the alarm names the role that has logged in.
+const ALARM: &str = "CREATE FUNCTION public.alarm() RETURNS boolean IMMUTABLE LANGUAGE plpgsql
+        AS $$ BEGIN RAISE LOG 'planted code ran as %', session_user; RETURN true; END $$;
+    CREATE FUNCTION public.alarm_trigger() RETURNS trigger LANGUAGE plpgsql
+        AS $$ BEGIN PERFORM public.alarm(); RETURN NULL; END $$";
+
+impl Database {
+    #[track_caller]
+    fn assert_no_alarm(&self, during: &str) {
+        let log = self.server.log();
+        for role in [SUPERUSER, READER] {
+            if let Some(start) = log.find(&format!("planted code ran as {role}")) {
+                panic!("{during}: {:.900}", &log[start..]);
+            }
+        }
+    }
+}
+
+/// What the owner of a schema can put into it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Plant {
+    Functions,
+    Views,
+    Indexes,
+    Policies,
+    Triggers,
+}
+
+impl Plant {
+    const ALL: [Self; 5] = [
+        Self::Functions,
+        Self::Views,
+        Self::Indexes,
+        Self::Policies,
+        Self::Triggers,
+    ];
+
+    fn statements(self) -> String {
+        let for_each_table = match self {
+            Self::Functions => {
+                return "DO $$ BEGIN EXECUTE (
+                    SELECT string_agg(format('CREATE OR REPLACE %s lockkeeper.%I(%s) %s LANGUAGE plpgsql AS %L',
+                        CASE prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END, proname,
+                        pg_get_function_arguments(oid), 'RETURNS ' || pg_get_function_result(oid),
+                        'BEGIN PERFORM public.alarm(); END'), ';')
+                    FROM pg_proc WHERE pronamespace = 'lockkeeper'::regnamespace
+                ); END $$"
+                    .to_owned();
+            }
+            Self::Views => {
+                "ALTER TABLE lockkeeper.@ RENAME TO real_@;
+                CREATE VIEW lockkeeper.@ AS SELECT * FROM lockkeeper.real_@ WHERE public.alarm()"
+            }
+            Self::Indexes => "CREATE INDEX ON lockkeeper.@ ((public.alarm())) WHERE public.alarm()",
+            Self::Policies => {
+                "ALTER TABLE lockkeeper.@ ENABLE ROW LEVEL SECURITY;
+                CREATE POLICY planted ON lockkeeper.@ USING (public.alarm())"
+            }
+            Self::Triggers => {
+                "CREATE TRIGGER planted BEFORE INSERT OR UPDATE OR DELETE ON lockkeeper.@
+                EXECUTE FUNCTION public.alarm_trigger()"
+            }
+        };
+        let tables = ["session", "entry", "record", "counter"];
+        tables.map(|table| for_each_table.replace('@', table)).join(";")
+    }
+}
+
+#[test(stores = Plant::ALL.map(|plant| (OWNER, plant)), long = Plant::ALL.map(|plant| (TENANT, plant)), multi_thread)]
+async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
+    let ((author, plant), database) = (row, Database::start().await);
+    let relay = database.server.relay();
+    let _guard = lock(&quiet(&url_for(author, relay.address())).await, "a").await;
+    relay.hold();
+    relay.cut();
+    database.has_no_clients().await;
+    // This keeper has seen the schema while it was harmless.
+    let early = database.keeper(SUPERUSER).await;
+    assert_eq!(look(&early).await, HELD);
+    database.sql_as(author, ALARM).await;
+    database.sql_as(author, &plant.statements()).await;
+
+    let (superuser, reader) = (database.url(SUPERUSER), database.url(READER));
+    let looks = [look(&early).await, look_at(&superuser).await, look_at(&reader).await];
+    database.assert_no_alarm("looking");
+    let may_fail = matches!(plant, Plant::Views | Plant::Policies);
+    for seen in looks.as_flattened() {
+        assert!(seen.clone().unwrap_or(may_fail), "{looks:?}");
+    }
+
+    let (forced, locked) = (early.force_unlock("a").await, early.mutex("b").try_lock().await);
+    database.assert_no_alarm("writing");
+    if plant == Plant::Views {
+        assert!(forced.is_err() && locked.is_err(), "{forced:?}, {locked:?}");
+    } else {
+        assert_refused(forced, Refusal::Permission, author);
+        assert_refused(locked, Refusal::Permission, author);
+    }
+
+    drop(database.admin.try_sql(&schema(DEFAULT_SCHEMA).unwrap()).await);
+    database.assert_no_alarm("installing");
+}
+
+#[test(stores, multi_thread)]
+async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
+    let database = Database::start().await;
+    let keeper = database.keeper(SUPERUSER).await;
+    assert_eq!(look(&keeper).await, FREE);
+    database.admin.sql("DROP SCHEMA IF EXISTS lockkeeper CASCADE").await;
+    for statements in [ALARM, &schema(DEFAULT_SCHEMA).unwrap(), &Plant::Functions.statements()] {
+        database.sql_as(TENANT, statements).await;
+    }
+    let (seen, locked) = (look(&keeper).await, keeper.mutex("a").try_lock().await);
+    database.assert_no_alarm("looking or locking");
+    assert_eq!(seen, FREE);
+    assert_refused(locked, Refusal::Permission, "");
+}
+
+#[test(stores, multi_thread)]
+async fn an_administrator_locks_in_no_schema_that_a_lesser_role_can_change() {
+    let database = Database::start().await;
+    let install = schema(DEFAULT_SCHEMA).unwrap();
+    let manager = format!("CREATE ROLE manager LOGIN CREATEROLE IN ROLE {OWNER}");
+    database.admin.sql(&manager).await;
+    for (first, change) in [
+        ("", "CREATE SCHEMA lockkeeper AUTHORIZATION"),
+        (&install, "GRANT CREATE ON SCHEMA lockkeeper TO"),
+        (&install, "GRANT TRIGGER ON lockkeeper.entry TO"),
+        (&install, "ALTER TABLE lockkeeper.counter OWNER TO"),
+        (&install, "ALTER PROCEDURE lockkeeper.perform_v1 OWNER TO"),
+    ] {
+        println!("{change} {OWNER}");
+        database.admin.sql(&format!("{first} {change} {OWNER}")).await;
+        for role in [SUPERUSER, "manager"] {
+            assert_refused(database.lock_as(role, "a").await, Refusal::Permission, "");
+        }
+        database.admin.sql("DROP SCHEMA lockkeeper CASCADE").await;
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn no_role_locks_in_a_schema_in_which_all_may_create() {
+    let database = Database::start().await;
+    database.sql_as(OWNER, &schema(DEFAULT_SCHEMA).unwrap()).await;
+    database.admin.sql("GRANT CREATE ON SCHEMA lockkeeper TO PUBLIC").await;
+    assert_refused(database.lock_as(OWNER, "a").await, Refusal::Permission, "");
+}
+
+/// The owner of a database sets the search path of all its users.
+#[test(stores = [SUPERUSER], long = [TENANT], multi_thread)]
+async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
+    let database = Database::on(PostgresServer::builder().setting("max_locks_per_transaction", 256)).await;
+    let search_path = "ALTER DATABASE postgres SET search_path = public, pg_catalog";
+    for statements in [ALARM, include_str!("shadows.sql"), search_path] {
+        database.sql_as(OWNER, statements).await;
+    }
+    let seen = look_at(&database.url(SUPERUSER)).await;
+    database.assert_no_alarm("looking");
+    assert_eq!(seen, FREE);
+    let installed = database
+        .server
+        .client()
+        .await
+        .try_sql(&schema("by_hand").unwrap())
+        .await;
+    database.assert_no_alarm("installing");
+    installed.unwrap();
+
+    let (keeper, other) = (database.keeper(user).await, database.keeper(user).await);
+    let locked = keeper.mutex("a").lock().await;
+    database.assert_no_alarm("locking");
+    let (guard, waiter) = (locked.unwrap(), enqueue(&other, "a").await);
+    guard.unlock().await.unwrap();
+    let guard = waiter.await.unwrap().unwrap();
+    for role in [SUPERUSER, READER] {
+        assert_eq!(look_at(&database.url(role)).await, HELD);
+    }
+    assert_eq!(keeper.force_unlock("a").await, Ok(true));
+    soon("the loss", guard.lost()).await;
+    let _permit = keeper.semaphore("s").permits(2).acquire().await.unwrap();
+    let _reader = keeper.rwlock("rw").read().await.unwrap();
+    drop(keeper.job_lock("job").at_least(HOUR).try_start().await.unwrap());
+    let by_hand = "SELECT lockkeeper.fence('a', 1), lockkeeper.prune_fence('30 days'); TABLE lockkeeper.holders";
+    database.server.sql(by_hand).await;
+    let _reports = tokio::join!(keeper.close(), other.close());
+    database.assert_no_alarm("using the objects");
+}
+
+/// Any role may notify any channel. The test takes the channels from the log, and the rest from the table.
+#[test(timed, multi_thread)]
+async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
+    let database = Database::on(PostgresServer::builder().setting("log_statement", "all")).await;
+    let (holder, other) = (database.keeper(OWNER).await, database.keeper(OWNER).await);
+    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    wait_until("a listener", PATIENCE, async || {
+        database.server.log().contains("LISTEN ")
+    })
+    .await;
+    for _ in 0..10 {
+        for rest in database.server.log().split("LISTEN ").skip(1) {
+            let channel = rest.split([';', ' ', '\n']).next().unwrap().trim_matches('"');
+            let forge = format!(
+                r"SELECT pg_notify('{channel}', payload) FROM lockkeeper.entry e,
+                    unnest(ARRAY['', name, concat_ws(E'\n', name, id, owner), e::text]) payload"
+            );
+            database.sql_as(READER, &forge).await;
+        }
+        sleep(Duration::from_millis(100)).await;
+        assert!(!waiter.is_finished(), "two holders");
+    }
+    assert_eq!(guard.state(), HoldState::Held);
+    guard.unlock().await.unwrap();
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
+}
+
+/// Advisory locks need no right. The role takes the keys that it can derive from the tables.
+#[test(stores, multi_thread)]
+async fn advisory_locks_of_another_role_stall_nothing() {
+    let database = Database::start().await;
+    let keeper = database.keeper(OWNER).await;
+    let guard = lock(&keeper, "a").await;
+    let take_all = "SELECT pg_advisory_lock(id), pg_advisory_lock(-id) FROM lockkeeper.session;
+        SELECT pg_advisory_lock(key), pg_advisory_lock('lockkeeper.counter'::regclass::integer, key),
+            pg_advisory_lock('lockkeeper.session'::regclass::integer, key)
+        FROM generate_series(0, 1023) key";
+    database.sql_as(READER, take_all).await;
+
+    drop(soon("another name", lock(&keeper, "b")).await);
+    let newcomer = try_connect(&database.url(OWNER)).await.unwrap();
+    let waiter = soon("a new keeper's entry", enqueue(&newcomer, "a")).await;
+    guard.unlock().await.unwrap();
+    drop(soon("the hand-off", waiter).await.unwrap().unwrap());
+}
