@@ -10,6 +10,9 @@ const MIN_LEASE: Duration = Duration::from_millis(10);
 /// The longest lease accepted. It bounds how long a crashed holder can block a name.
 const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The default lease. Calls that hold nothing take their time limits from it.
+pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
+
 /// How long a hold lives on the server unless it is renewed.
 ///
 /// A *renewed* lease is extended in the background for as long as the guard lives, each time a third of it has passed.
@@ -98,7 +101,7 @@ impl Lease {
 
 impl Default for Lease {
     fn default() -> Self {
-        Self::renewed(Duration::from_secs(30))
+        Self::renewed(DEFAULT_LEASE)
     }
 }
 

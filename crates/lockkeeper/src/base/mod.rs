@@ -6,6 +6,7 @@ pub(crate) mod kind;
 pub(crate) mod lease;
 pub(crate) mod name;
 pub(crate) mod owner;
+pub(crate) mod pace;
 pub(crate) mod pattern;
 pub(crate) mod process;
 pub(crate) mod random;

@@ -11,7 +11,7 @@ use crate::base::process::{Process, label};
 use crate::engine::StepError;
 use crate::error::Error;
 
-/// The longest time after sending in which a request may still take effect on the server.
+/// The longest time after sending in which a first request may still take effect. See also [`crate::base::pace`].
 const MAX_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 
 const DEFAULT_CONNECT_LIMIT: Duration = Duration::from_secs(2);

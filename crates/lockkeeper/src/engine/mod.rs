@@ -67,6 +67,13 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Starts to open the session that a hold with this lease needs. `None` if there is nothing worth waiting for.
+    ///
+    /// Steps must work without this call. A try makes it, because its time limit covers only one request.
+    fn prepare(&self, _lease: Duration) -> Option<BoxFuture<'static, Result<(), StepError>>> {
+        None
+    }
+
     /// Performs one step once, within `limit`. An error says whether the step may have run.
     ///
     /// Dropping the future is safe for the connection, but the step may have been sent. The engine records that

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use super::{Cause, StepError};
 use crate::base::clock::Moment;
 use crate::base::lock;
+use crate::base::pace::ReplyPace;
 use crate::error::Effect;
 
 /// The requests that were sent under one owner id.
@@ -25,6 +26,7 @@ pub(crate) struct InFlightRequests {
     touched: AtomicBool,
     /// The owner id is being released, so it must not be granted again.
     is_retired: AtomicBool,
+    pub(crate) pace: ReplyPace,
 }
 
 impl InFlightRequests {
@@ -37,6 +39,7 @@ impl InFlightRequests {
             to_undo: AtomicBool::new(false),
             touched: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
+            pace: ReplyPace::new(),
         }
     }
 

@@ -10,6 +10,7 @@ use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
+use crate::base::pace::ReplyPace;
 use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
 
@@ -263,6 +264,15 @@ impl Hold {
     /// The longest lease that was ever requested for this hold, or a job's period if that is longer.
     pub(super) fn longest_lease_ms(&self) -> u64 {
         self.longest_lease_ms.load(Ordering::Acquire)
+    }
+
+    pub(super) fn pace(&self) -> &ReplyPace {
+        &self.grant.attempt.step.requests.pace
+    }
+
+    /// The time limit for the next request of this hold.
+    pub(super) fn request_limit(&self, response_limit: Duration) -> Duration {
+        self.pace().limit(response_limit, self.spec().terms.lease.duration())
     }
 
     /// Builds the step that renews this hold for `lease_ms`, and records that lease as requested.

@@ -45,6 +45,7 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
+use crate::base::pace::limit_after;
 use crate::base::process::ProcessId;
 use crate::engine::{Engine, Target};
 use crate::error::Error;
@@ -118,7 +119,7 @@ pub(crate) struct Settings {
     /// The addresses in the URL, for errors that no single connection reports.
     pub(crate) servers: String,
     pub(crate) prefix: Prefix,
-    /// How long one request may take before its outcome counts as unknown.
+    /// How long one request may take before its outcome counts as unknown. After a slow one, the next gets longer.
     pub(crate) response_limit: Duration,
     /// How long a call without its own time limit retries an unreachable server.
     pub(crate) unreachable_after: Duration,
@@ -258,9 +259,10 @@ impl Core {
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
-        // An unanswered request can run for one response limit after it was sent.
-        let last_request = self.clock_now().plus(self.settings.response_limit);
-        last_request.plus(Duration::from_millis(lease_ms))
+        // An unanswered request can run until its time limit, which is longest on a slow server.
+        let lease = Duration::from_millis(lease_ms);
+        let longest_limit = limit_after(Duration::MAX, self.settings.response_limit, lease);
+        self.clock_now().plus(longest_limit).plus(lease)
     }
 
     /// Starts a task with the user's work, and counts it in [`carried`](Self::carried) of this keeper and of `others`.

@@ -238,9 +238,14 @@ impl Renewal {
 
     /// Starts one task per renewal group, so that a slow request or shard delays no other.
     fn renew_due(self: &Arc<Self>, now: Moment) {
-        let mut groups: HashMap<u16, Vec<Arc<Hold>>> = HashMap::default();
+        let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
-            let group = hold.target().support.renewal_group;
+            // A batch has the shortest limit of its holds, which must not hold back those that need a longer one.
+            let is_slow = hold.request_limit(self.response_limit) > self.response_limit;
+            let group = (
+                hold.target().support.renewal_group,
+                is_slow.then(|| hold.spec().terms.milliseconds),
+            );
             groups.entry(group).or_default().push(hold);
         }
         for batch in groups.into_values() {
@@ -252,9 +257,13 @@ impl Renewal {
         let failovers = self.failovers.load(Ordering::Acquire);
         let left = batch.iter().map(|hold| hold.deadline().since(now)).min();
         let left = left.unwrap_or_default().max(Duration::from_millis(5));
-        let limit = left.min(self.response_limit);
+        let limit = batch
+            .iter()
+            .map(|hold| hold.request_limit(self.response_limit))
+            .fold(left, Ord::min);
         let answer = self.engine.ask(Lane::Background, steps(&batch, now), limit).await;
-        let now = self.clock_now();
+        let (sent, now) = (now, self.clock_now());
+        batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
             // The holds of one group are on one server.
             self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);

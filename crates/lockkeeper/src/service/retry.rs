@@ -1,11 +1,14 @@
 //! The retry loop for steps.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
 use super::outage::{FailureStreak, Patience};
 use crate::base::backoff::Backoff;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
+use crate::base::pace::ReplyPace;
 use crate::engine::{Answer, Cause, Lane, Step, TypedStep};
 use crate::error::Refusal;
 
@@ -28,13 +31,25 @@ pub(crate) async fn ask_until<S: TypedStep>(
     let mut backoff = None;
     let mut late_retries = 0;
     let mut failures = None;
+    let own_pace = ReplyPace::new();
     loop {
         let sent = core.clock_now();
         let left = patience.end().since(sent).max(Duration::from_millis(1));
-        let limit = left.min(core.settings.response_limit);
         let step = step().into();
         let is_acquire = matches!(step, Step::Acquire(_));
-        let error = match core.send::<S>(lane, name, step, limit).await {
+        let (requests, lease) = match &step {
+            Step::Acquire(step) => (Some(Arc::clone(&step.requests)), Duration::from_millis(step.lease)),
+            Step::Renew(steps) if steps.len() == 1 => (
+                Some(Arc::clone(&steps[0].requests)),
+                Duration::from_millis(steps[0].longest),
+            ),
+            _ => (None, DEFAULT_LEASE),
+        };
+        let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
+        let limit = left.min(pace.limit(core.settings.response_limit, lease));
+        let result = core.send::<S>(lane, name, step, limit).await;
+        pace.note(core.clock_now().since(sent));
+        let error = match result {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };

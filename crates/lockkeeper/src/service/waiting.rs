@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Core, Settings};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{Busy, Channel, ObjectSpec, Target};
+use crate::engine::{Busy, Channel, Target};
 
 /// A schedule for waiting by polling instead of pub/sub signals.
 ///
@@ -84,13 +84,14 @@ fn jittered(pause: Duration) -> Duration {
 }
 
 /// How long a refused waiter sleeps if no signal arrives. `live` says whether its subscription is confirmed.
-pub(super) fn recheck_after(settings: &Settings, spec: &ObjectSpec, busy: Busy, live: bool) -> Duration {
+pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, live: bool) -> Duration {
+    let spec = target.spec;
     let mut cap = if spec.is_silent() {
         settings.recheck_plain
-    } else if live && spec.kind != ObjectKind::JobLock {
+    } else if live && (spec.kind != ObjectKind::JobLock || target.keeps_entries()) {
         settings.recheck
     } else {
-        // A job that ends within its period sends no signal, though its cooldown may end long before its lease.
+        // On Redis, a job that ends within its period sends no signal, though its cooldown may end before its lease.
         settings.recheck_unsubscribed
     };
     if let Some(again) = busy.retry_after {

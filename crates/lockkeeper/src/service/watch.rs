@@ -124,7 +124,7 @@ impl Watch {
             return self.wait(self.deadline, confirmation(core, target, &channel)).await;
         };
         let channel = subscription.channel();
-        let pause = recheck_after(&core.settings, target.spec, busy, channel.is_live());
+        let pause = recheck_after(&core.settings, target, busy, channel.is_live());
         let end = core.clock_now().plus(pause).min(self.deadline);
         self.wait(end, channel.changed(seen.signals)).await?;
         self.check_time()

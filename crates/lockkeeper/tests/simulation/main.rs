@@ -10,6 +10,7 @@ mod network;
 mod quorum;
 mod redis;
 mod session;
+mod slow;
 mod world;
 
 use lockkeeper_testkit::lanes::main;

@@ -11,6 +11,7 @@ use super::probe_schedule::ShardingState;
 use super::sentinel::Sentinels;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
+use crate::base::pace::ReplyPace;
 use crate::engine::StepError;
 
 /// A logical server: a fixed address, or the current master of a Sentinel deployment.
@@ -20,6 +21,7 @@ pub(super) struct Server {
     /// Tracked only if [`RedisConfig::learns_uptime`] is true.
     pub(super) uptime: Uptime,
     pub(super) sharding: ShardingState,
+    pub(super) connect_pace: ReplyPace,
     locator: Locator,
     round_trips: AtomicU64,
     /// Counts the errors that showed the server to be a replica.
@@ -43,6 +45,7 @@ impl Server {
             clock,
             uptime: Uptime::default(),
             sharding: ShardingState::default(),
+            connect_pace: ReplyPace::new(),
             locator,
             round_trips: AtomicU64::new(0),
             demotions: AtomicU64::new(0),

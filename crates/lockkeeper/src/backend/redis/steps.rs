@@ -19,7 +19,7 @@ impl Window {
     /// The window of a request whose caller stops waiting at `until`.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
-        let limit = u64::try_from(left.min(connection.server.config.options.response_limit).as_micros()).unwrap_or(0);
+        let limit = u64::try_from(left.as_micros()).unwrap_or(0);
         Self {
             use_by: connection.offset.server_time(sent).saturating_add(limit),
             limit,

@@ -2,7 +2,6 @@
 //!
 //! It is stored before the caller gets its grant. So a release only has to remove entries, and a crash needs nothing.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -10,7 +9,7 @@ use tokio::time::sleep;
 use super::SessionEngine;
 use super::contender::{Contender, Standing};
 use super::snapshot::Role;
-use super::store::SessionFuture;
+use super::store::{Session, SessionFuture};
 use crate::base::lease::whole_milliseconds;
 use crate::base::task;
 use crate::engine::{Release, Released, StepError};
@@ -23,7 +22,7 @@ impl Contender {
         };
         let period = Duration::from_millis(self.step.period);
         match self.session.add_cooldown(entry, period).await {
-            Ok(true) => {}
+            Ok(true) => self.engine.note_lasting_write(&self.step.target.name),
             Ok(false) => self.set_standing(Standing::Idle),
             Err(error) => {
                 // Even after a plain refusal, the entry holds the name.
@@ -49,14 +48,16 @@ impl SessionEngine {
         self.start(async move |engine| {
             let released = released.await?;
             if left_ms == 0 {
-                let removed = engine.remove_period(&step).await;
+                let removed = async { remove_period(&*engine.any_session().await?, &step).await }.await;
                 removed.map_err(|error| StepError::possible(error.cause))?;
                 return Ok(released);
             }
-            // The cooldown would also end without this process, but less exactly.
+            // The cooldown would also end without this process, but less exactly. That is not worth a new session.
             task::spawn(&engine.runtime.clone(), async move {
                 sleep(Duration::from_millis(left_ms)).await;
-                drop(engine.remove_period(&step).await);
+                if let Some(session) = engine.open_sessions().pop() {
+                    drop(remove_period(&*session, &step).await);
+                }
             });
             Ok(match released {
                 Released::Freed { .. } => Released::Cooldown {
@@ -66,21 +67,20 @@ impl SessionEngine {
             })
         })
     }
+}
 
-    /// Removes the cooldown of an owner id for good, whichever session has stored it.
-    async fn remove_period(self: &Arc<Self>, step: &Release) -> Result<(), StepError> {
-        let session = self.session().await?;
-        // While a lost session still has the run's entry, a late request can add a cooldown. A second read finds that.
-        for _ in 0..2 {
-            let mut entries = session.read(&step.target.name).await?.entries;
-            entries.retain(|entry| entry.owner == step.owner);
-            if !entries.is_empty() {
-                session.remove(&entries).await?;
-            }
-            if entries.iter().all(|entry| entry.role == Role::Cooldown) {
-                break;
-            }
+/// Removes the cooldown of an owner id for good, whichever session has stored it.
+async fn remove_period(session: &dyn Session, step: &Release) -> Result<(), StepError> {
+    // While a lost session still has the run's entry, a late request can add a cooldown. A second read finds that.
+    for _ in 0..2 {
+        let mut entries = session.read(&step.target.name).await?.entries;
+        entries.retain(|entry| entry.owner == step.owner);
+        if !entries.is_empty() {
+            session.remove(&entries).await?;
         }
-        Ok(())
+        if entries.iter().all(|entry| entry.role == Role::Cooldown) {
+            break;
+        }
     }
+    Ok(())
 }

@@ -1,60 +1,49 @@
-//! Opens the keeper's session when it is needed, keeps it alive and closes it.
-
-use std::sync::Arc;
+//! Keeps a session alive, and closes it when it is idle or lost.
 
 use tokio::time::{sleep, timeout};
 
 use super::SessionEngine;
-use super::store::{NameAccess, Session};
+use super::pool::SessionSlot;
+use super::store::Session;
+use super::sweep::{FIRST_SWEEP_DELAY, SWEEP_INTERVAL};
 use crate::base::backoff::Backoff;
-use crate::base::clock::Moment;
-use crate::base::task;
-use crate::engine::StepError;
 
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
 impl SessionEngine {
-    /// Returns the current session, or opens one. Callers that wait for the same attempt share its result.
-    pub(crate) async fn session(self: &Arc<Self>) -> Result<Arc<dyn Session>, StepError> {
-        let asked = self.now();
-        let mut last_opening = self.last_opening.lock().await;
-        match &*last_opening {
-            Some((Ok(session), _)) if self.is_alive(&**session) => return Ok(Arc::clone(session)),
-            Some((Err(error), ended)) if *ended > asked => return Err(error.clone()),
-            _ => {}
+    /// Does the background work of a session until it has ended, or until the keeper closes.
+    pub(super) async fn maintain(&self, slot: &SessionSlot, session: &dyn Session) {
+        tokio::select! {
+            biased;
+            () = self.closed.wait() => return,
+            () = self.retire_when_idle(slot, session) => {}
+            () = self.keep_alive(session) => {
+                self.retire_if(slot, || true);
+                tracing::warn!("session lost");
+                self.lost_sessions.send_modify(|count| *count += 1);
+                self.session_lost.notify_waiters();
+            }
+            never = self.undo_restores(session) => match never {},
         }
-        // Whatever became of the session, the step that needs it was not sent.
-        let opened = Arc::clone(&self.ensemble).open().await;
-        let opened = opened.map_err(|error| StepError::none(error.cause));
-        if let Ok(session) = &opened {
-            let (weak, timeout) = (Arc::downgrade(session), session.proof().timeout);
-            task::spawn(&self.runtime, self.shared().keep_alive(Arc::clone(session)));
-            task::spawn(&self.runtime, self.shared().undo_restores(weak.clone(), timeout));
-            task::spawn(&self.runtime, self.shared().keep_sweeping(weak, timeout));
-            self.record_process(&**session).await;
+        // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
+        // on etcd is lost with any one of its leases.
+        let (mut backoff, give_up) = (Backoff::reconnecting(), self.now().plus(session.proof().timeout));
+        while self.now() < give_up && session.close().await.is_err() {
+            sleep(backoff.next()).await;
         }
-        *last_opening = Some((opened.clone(), self.now()));
-        opened
     }
 
-    /// Connects for calls that store nothing. It opens a session only if the store has no connections without one.
-    pub(super) async fn access(self: &Arc<Self>) -> Result<Arc<dyn NameAccess>, StepError> {
-        if !self.closed.initialized()
-            && let Some(access) = self.ensemble.without_session().await?
-        {
-            return Ok(access);
-        }
-        Ok(self.session().await?)
-    }
-
-    /// Ends the session, and makes every later step fail. Without a reply, the session expires after its timeout.
-    pub(super) async fn end_session(&self) {
-        let closed = (Err(StepError::not_sent("the keeper is closed")), Moment::MAX);
-        let mut last_opening = self.last_opening.lock().await;
-        let _ = self.closed.set(());
-        if let Some((Ok(session), _)) = last_opening.replace(closed) {
-            drop(session.close().await);
+    /// Returns once the session is idle and has left the pool. It sweeps regularly until then, and once at the end.
+    async fn retire_when_idle(&self, slot: &SessionSlot, session: &dyn Session) {
+        let is_idle = || slot.closes_in(self.now()).is_zero();
+        let mut next_sweep = self.now().plus(FIRST_SWEEP_DELAY);
+        while !self.retire_if(slot, is_idle) {
+            sleep(slot.closes_in(self.now())).await;
+            if (is_idle() || next_sweep <= self.now()) && self.is_alive(session) {
+                self.sweep_in_background(session).await;
+                next_sweep = self.now().plus(SWEEP_INTERVAL);
+            }
         }
     }
 
@@ -67,23 +56,15 @@ impl SessionEngine {
         !has_lapsed
     }
 
-    /// Whether background work may still send requests in the session.
-    pub(super) fn is_in_use(&self, session: &dyn Session) -> bool {
-        !self.closed.initialized() && self.is_alive(session)
-    }
-
-    /// Sends heartbeats until the session is closed or gone, or its proof has run out.
-    async fn keep_alive(self: Arc<Self>, session: Arc<dyn Session>) {
+    /// Sends heartbeats until the session is gone, or its proof has run out.
+    async fn keep_alive(&self, session: &dyn Session) {
         let proof = session.proof();
         let interval = proof.timeout / HEARTBEATS_PER_TIMEOUT;
         let (mut backoff, mut due) = (Backoff::reconnecting(), self.now().plus(interval));
         loop {
             sleep(due.since(self.now())).await;
-            if self.closed.initialized() {
+            if !self.is_alive(session) {
                 return;
-            }
-            if !self.is_alive(&*session) {
-                break;
             }
             due = self.now().plus(interval);
             proof.heartbeats.sending(self.now());
@@ -100,15 +81,6 @@ impl SessionEngine {
                     due = self.now().plus(backoff.next().min(interval / 4));
                 }
             }
-        }
-        tracing::warn!("session lost");
-        self.lost_sessions.send_modify(|count| *count += 1);
-        self.session_lost.notify_waiters();
-        // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
-        // on etcd is lost with any one of its leases.
-        let give_up = self.now().plus(proof.timeout);
-        while self.now() < give_up && session.close().await.is_err() {
-            sleep(backoff.next()).await;
         }
     }
 }

@@ -19,10 +19,6 @@ impl SessionEngine {
         let access = self.access().await?;
         let mut snapshot = access.inspect(name).await?;
         if record::has_expired(&snapshot, access.unix_time()) {
-            // A listing thus removes what crashed clients left. That fails on a full server, or without permission.
-            if let Ok(session) = self.session().await {
-                drop(record::purge(&*session, snapshot).await);
-            }
             return Ok(Inspection::default());
         }
         snapshot.entries.retain(|entry| !entry.has_expired());
@@ -59,8 +55,9 @@ impl SessionEngine {
             text: Some(format!("{host} {pid} {}", self.config.options.client_name).into()),
             ..NewEntry::new(&OwnerSource::of(id).next(), Role::Process)
         };
-        if let Err(error) = session.commit_one(NameChange::adding(&record_name(id), entry)).await {
-            tracing::debug!(?error, "cannot write the process record");
+        match session.commit_one(NameChange::adding(&record_name(id), entry)).await {
+            Ok(_) => self.note_reply(),
+            Err(error) => tracing::debug!(?error, "cannot write the process record"),
         }
     }
 }

@@ -19,8 +19,10 @@ mod operation;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod path;
 mod permit_group;
+mod pool;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+mod query;
 pub(crate) mod record;
 mod restore;
 mod semaphore;
@@ -34,21 +36,23 @@ pub(crate) mod url;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, SetOnce, mpsc, oneshot, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
 use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
-use self::store::{Ensemble, NameChange, Session, SessionFuture};
+use self::pool::SessionPool;
+use self::store::{Ensemble, SessionFuture};
+use self::sweep::SweepState;
 use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
@@ -69,9 +73,6 @@ use crate::error::Error;
 
 type Contenders = HashMap<(Name, Owner), mpsc::UnboundedSender<ContenderStep>>;
 
-/// The result of opening a session, and when it was known.
-type SessionOpening = (Result<Arc<dyn Session>, StepError>, Moment);
-
 #[derive(Debug)]
 pub(crate) struct SessionEngine {
     this: Weak<Self>,
@@ -82,13 +83,14 @@ pub(crate) struct SessionEngine {
     /// The id of this process, if it stores its description.
     pub(crate) recorded_process: Option<ProcessId>,
     pub(crate) config: SessionConfig,
-    last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
+    pool: Mutex<SessionPool>,
     lost_sessions: watch::Sender<u64>,
     /// Wakes the contenders. A `watch` would wake them in an order that no seed decides.
     session_lost: Notify,
     closed: SetOnce<()>,
-    /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
-    has_stored: AtomicBool,
+    /// Is set when the sessions have been closed too.
+    ended: OnceCell<()>,
+    sweep_state: Mutex<SweepState>,
     /// For [`Engine::last_reply`], in nanoseconds. Heartbeats do not count, because they store nothing under a name.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
@@ -120,11 +122,12 @@ impl SessionEngine {
             runtime,
             recorded_process,
             config: config.clone(),
-            last_opening: tokio::sync::Mutex::default(),
+            pool: Mutex::default(),
             lost_sessions: watch::Sender::new(0),
             session_lost: Notify::new(),
             closed: SetOnce::new(),
-            has_stored: AtomicBool::new(false),
+            ended: OnceCell::new(),
+            sweep_state: Mutex::default(),
             last_reply: AtomicU64::new(0),
             contenders: Mutex::default(),
             holder_checks: Semaphore::new(MAX_HOLDER_CHECKS),
@@ -192,9 +195,6 @@ impl SessionEngine {
         let acquire = ContenderStep::Acquire(sender);
         drop(lock(&self.contenders).entry(key).or_insert_with(start).send(acquire));
         let result = reply_of(reply).await;
-        if matches!(result, Ok(Acquired::InSession { .. })) {
-            self.has_stored.store(true, Ordering::Relaxed);
-        }
         match &result {
             Ok(_) => request.answered(),
             Err(error) if error.is_final() => request.refused(error.effect),
@@ -258,15 +258,13 @@ impl SessionEngine {
         };
         loop {
             let changed = async {
-                let session = this.start(async |engine| engine.session().await).await?;
-                let mut read = NameChange::of(&name);
-                read.may_lag = true;
-                let seen = session.commit_one(read).await?;
+                let access = this.start(async |engine| engine.access().await).await?;
+                let seen = access.look(std::slice::from_ref(&name), true).await?.remove(0);
                 this.note_reply();
                 // Subscribers read after this signal, and see no older state. The watch covers every later change.
                 channel.set_live(true);
                 channel.signal();
-                session.watch(&seen, Vec::new()).await
+                Arc::clone(&access.names).watch_name(&seen).await
             };
             if changed.await.is_err() {
                 channel.set_live(false);
@@ -286,16 +284,13 @@ impl Engine for SessionEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        let opened = self.start(async |engine| {
-            engine.access().await?;
-            // The process record needs a session. A server that refuses one can still be read.
-            if engine.recorded_process.is_some() {
-                let failure = engine.session().await.err();
-                return failure.filter(StepError::is_transient).map_or(Ok(()), Err);
-            }
-            Ok(())
-        });
-        opened.map_err(|error| error.into_nameless_error("connecting")).boxed()
+        let reached = self.start(async |engine| engine.access().await.map(drop));
+        reached.map_err(|error| error.into_nameless_error("connecting")).boxed()
+    }
+
+    fn prepare(&self, _lease: Duration) -> Option<SessionFuture<'static, ()>> {
+        let open = || self.start(async move |engine| engine.session().await.map(drop));
+        self.expects_opening().then(open)
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
@@ -319,12 +314,9 @@ impl Engine for SessionEngine {
 
     fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
-            let mut reads = Vec::from_iter(batch.iter().map(NameChange::of));
-            for read in &mut reads {
-                read.may_lag = lane == Lane::Background;
-            }
-            let read = self.start(async move |engine| engine.session().await?.commit(&reads).await);
-            (self.within(limit, read)).map_ok(|read| read.snapshots.iter().map(inspect::occupied).collect())
+            let (batch, may_lag) = (batch.to_vec(), lane == Lane::Background);
+            let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
+            (self.within(limit, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
         })
     }
 
@@ -374,7 +366,7 @@ impl Engine for SessionEngine {
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {
         let engine = self.shared();
-        Some(Box::pin(async move { engine.end_session().await }))
+        Some(Box::pin(async move { engine.end_sessions().await }))
     }
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {

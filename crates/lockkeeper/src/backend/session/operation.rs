@@ -8,7 +8,6 @@
 
 use std::iter::{from_fn, repeat};
 use std::mem::take;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,9 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use super::contender::ReplySender;
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
+use super::pool::SessionUse;
+use super::query::apply;
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::{NameChange, NewEntry, Session, SessionFuture};
-use super::{SessionEngine, barrier, latch, record, reply_of, semaphore};
+use super::{SessionEngine, barrier, record, reply_of};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -51,8 +52,10 @@ struct RecordWriter {
     queue: Vec<QueuedOperation>,
     results: HashMap<Owner, KeptResult>,
     waiters: LocalWaiters,
-    /// The owner ids of the entries that this task has added, and that may still exist.
-    entries: HashSet<Owner>,
+    /// The owner ids of the entries that this task has added, and that may still exist, with their sessions.
+    entries: HashMap<Owner, SessionUse>,
+    /// The version of a record that ends with a session of this keeper, and that session.
+    ephemeral: Option<(u64, SessionUse)>,
     unanswered: Option<UnansweredWrite>,
     has_written: bool,
     /// When to read the name even without an operation, to delete an expired record.
@@ -61,7 +64,7 @@ struct RecordWriter {
 
 /// A write whose reply was lost, and what follows if it took effect.
 struct UnansweredWrite {
-    session: Arc<dyn Session>,
+    session: SessionUse,
     receipt: Owner,
     waiters: LocalWaiters,
     outcomes: Vec<(Operation, DraftOutcome)>,
@@ -83,8 +86,8 @@ impl SessionEngine {
     }
 
     /// Removes a receipt in the background, retrying for as long as its session lasts.
-    fn discard(&self, session: &Arc<dyn Session>, receipt: &Entry) {
-        let (engine, session, receipt) = (self.shared(), Arc::clone(session), [receipt.clone()]);
+    fn discard(&self, session: &SessionUse, receipt: &Entry) {
+        let (engine, session, receipt) = (self.shared(), session.clone(), [receipt.clone()]);
         task::spawn(&self.runtime, async move {
             while session.remove(&receipt).await.is_err() && engine.is_alive(&*session) {
                 sleep(CLEAN_UP_INTERVAL).await;
@@ -102,7 +105,8 @@ impl RecordWriter {
             queue: Vec::new(),
             results: HashMap::default(),
             waiters: LocalWaiters::default(),
-            entries: HashSet::default(),
+            entries: HashMap::default(),
+            ephemeral: None,
             unanswered: None,
             has_written: false,
             next_check: Moment::MAX,
@@ -122,7 +126,11 @@ impl RecordWriter {
             pause = CLEAN_UP_INTERVAL;
             self.forget_callers();
             self.answer_retries();
-            if self.has_work() {
+            if self.next_check <= self.engine.now() && self.engine.open_sessions().is_empty() {
+                // The record is not worth a new session, and is left to a sweep.
+                self.next_check = Moment::MAX;
+            }
+            if !self.queue.is_empty() || self.has_clean_up() {
                 match self.work().await {
                     Ok(true) => backoff.reset(),
                     Ok(false) => sleep(backoff.next()).await,
@@ -164,14 +172,14 @@ impl RecordWriter {
         }
     }
 
-    fn has_work(&self) -> bool {
+    fn has_clean_up(&self) -> bool {
         let is_due = self.unanswered.is_some() || self.next_check <= self.engine.now();
-        !self.queue.is_empty() || is_due || !self.unneeded_entries().is_empty()
+        is_due || !self.unneeded_entries().is_empty()
     }
 
     fn unneeded_entries(&self) -> HashSet<&Owner> {
         let needed = self.waiters.entries();
-        self.entries.iter().filter(|owner| !needed.contains(owner)).collect()
+        self.entries.keys().filter(|owner| !needed.contains(owner)).collect()
     }
 
     /// Fails the queued operations. Only those of an unanswered write may have run.
@@ -192,6 +200,17 @@ impl RecordWriter {
 
     /// Performs the queued operations. Returns false if another process changed the record first.
     async fn work(&mut self) -> Result<bool, StepError> {
+        if !self.has_clean_up()
+            && self
+                .queue
+                .iter()
+                .all(|(operation, _)| self.only_reads(operation.action))
+        {
+            let operations = self.next_batch();
+            let outcomes = self.engine.query(&self.name, self.kind, &operations).await?;
+            self.reply(outcomes);
+            return Ok(true);
+        }
         self.resolve().await?;
         let session = self.engine.session().await?;
         let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
@@ -208,6 +227,20 @@ impl RecordWriter {
         if !matches!(cleaned.await, Ok(Some(_))) {
             self.next_check = self.engine.now();
         }
+        self.reply(outcomes);
+        Ok(true)
+    }
+
+    const fn only_reads(&self, action: Action) -> bool {
+        match action {
+            Action::Count | Action::CountPermits | Action::Barrier(BarrierAction::Query) => true,
+            Action::AwaitLatch { since } => since == 0 && !self.waiters.is_watched,
+            _ => false,
+        }
+    }
+
+    /// Answers the operations at the front of the queue. Those without an outcome stay there.
+    fn reply(&mut self, outcomes: Vec<DraftOutcome>) {
         let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
             match outcome.transpose() {
@@ -215,7 +248,6 @@ impl RecordWriter {
                 None => self.queue.push((operation, reply)),
             }
         }
-        Ok(true)
     }
 
     /// Moves the first operation of each caller to the front of the queue, and returns those.
@@ -231,21 +263,19 @@ impl RecordWriter {
     /// Applies operations to a snapshot. Returns their outcomes and the new state, or `None` after a conflict.
     async fn write(
         &mut self,
-        session: &Arc<dyn Session>,
+        session: &SessionUse,
         mut snapshot: Snapshot,
         operations: Vec<Operation>,
     ) -> Result<Option<(Vec<DraftOutcome>, Snapshot)>, StepError> {
         snapshot.check_kind(self.kind)?;
         let mut draft = RecordDraft::new(&snapshot, self.waiters.clone(), session.unix_time())?;
-        let outcomes = match self.kind {
-            ObjectKind::Latch => latch::operate(&mut draft, &operations),
-            ObjectKind::Barrier => barrier::operate(&mut draft, &operations)?,
-            _ => semaphore::operate(&mut draft, &operations),
-        };
+        let outcomes = apply(self.kind, &mut draft, &operations)?;
         let (change, waiters) = (draft.change(), draft.waiters);
         if let Some(change) = change {
             self.has_written = true;
-            self.entries.extend(draft.joining);
+            self.entries
+                .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
+            let is_ephemeral = change.is_record_ephemeral;
             let receipt = operations.first().map(new_receipt);
             let add = |receipt| NameChange::adding(&receipt_name(receipt), NewEntry::new(receipt, Role::Process));
             let changes: Vec<_> = [change].into_iter().chain(receipt.as_ref().map(add)).collect();
@@ -255,7 +285,7 @@ impl RecordWriter {
                 Err(error) => {
                     let receipt = receipt.filter(|_| error.effect == Effect::Possible);
                     self.unanswered = receipt.map(|receipt| UnansweredWrite {
-                        session: Arc::clone(session),
+                        session: session.clone(),
                         receipt,
                         waiters,
                         outcomes: operations.into_iter().zip(outcomes).collect(),
@@ -263,12 +293,16 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
-            self.engine.has_stored.store(true, Ordering::Relaxed);
+            self.engine.note_lasting_write(&self.name);
             if let Some(receipt) = receipt.and_then(|receipt| committed.snapshots[1].entry_of(&receipt)) {
                 self.engine.discard(session, receipt);
             }
             snapshot = committed.snapshots.swap_remove(0);
+            let record = snapshot.record.as_ref().filter(|_| is_ephemeral);
+            self.ephemeral = record.map(|record| (record.version, session.clone()));
         }
+        let version = snapshot.record.as_ref().map(|record| record.version);
+        self.ephemeral.take_if(|(own, _)| Some(*own) != version);
         self.waiters = waiters;
         for (operation, outcome) in operations.iter().zip(&outcomes) {
             self.keep(operation, outcome.clone());
@@ -351,7 +385,7 @@ impl RecordWriter {
             session.remove(&entries).await?;
             snapshot = session.read(&self.name).await?;
         }
-        self.entries = self.waiters.entries().into_iter().cloned().collect();
+        self.entries.retain(|owner, _| needed.contains(owner));
         record::purge(session, snapshot).await
     }
 }

@@ -1,8 +1,8 @@
 //! The record of a semaphore, a latch or a barrier, such as `latch count=3, created=17`.
 //!
 //! The servers report no time and expire no record. A record that should end has the field `expires`, in Unix
-//! milliseconds by its writer's clock. Any client that finds it expired deletes it. Here `now` is always
-//! a Unix time.
+//! milliseconds by its writer's clock. A call that only reads ignores an expired record, and any other deletes it.
+//! Here `now` is always a Unix time.
 
 use std::collections::BTreeMap;
 use std::fmt;

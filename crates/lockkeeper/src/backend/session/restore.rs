@@ -4,7 +4,7 @@
 //! runs. No reply reliably reveals a restore, so the keeper regularly compares the session's entries with its tasks. A
 //! task starts before the first request for an entry, and ends only after that entry's removal.
 
-use std::sync::{Arc, Weak};
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -23,14 +23,12 @@ const CHECKS_PER_TIMEOUT: u32 = 3;
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SessionEngine {
-    /// Runs until the session has ended.
-    pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>, session_timeout: Duration) {
+    pub(super) async fn undo_restores(&self, session: &dyn Session) -> Infallible {
         loop {
-            sleep(MAX_CHECK_INTERVAL.min(session_timeout / CHECKS_PER_TIMEOUT)).await;
-            let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
-                return;
-            };
-            if let Err(error) = self.remove_revived(&*session).await {
+            sleep(MAX_CHECK_INTERVAL.min(session.proof().timeout / CHECKS_PER_TIMEOUT)).await;
+            if self.is_alive(session)
+                && let Err(error) = self.remove_revived(session).await
+            {
                 tracing::debug!(?error, "cannot check the entries of the session");
             }
         }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::base::name::Name;
@@ -17,13 +17,16 @@ use crate::engine::{Cursor, Page, SessionProof, StepError};
 /// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
 pub(super) const MAX_ENTRIES_PER_COMMIT: usize = 100;
 
+/// How often a name is read if its store cannot watch it.
+const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The future of a call to the servers.
 pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 
 /// The members of one etcd cluster or ZooKeeper ensemble, or a PostgreSQL primary and its standbys.
 pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
-    /// Connects to a member and opens a new session.
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>>;
+    /// Connects to a member and opens a new session. The servers may grant another timeout.
+    fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>>;
 
     /// Connects to a member without a session. Returns `None` if every connection to the store has one.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
@@ -41,6 +44,21 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 
     /// Reads a name like [`read`](Self::read), with the optional fields of its entries as far as they are known.
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
+
+    /// Reads several names, without the entries of sessions that have expired. See also [`NameChange::may_lag`].
+    fn look<'a>(&'a self, names: &'a [Name], _may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        Box::pin(try_join_all(names.iter().map(|name| self.inspect(name))))
+    }
+
+    /// Waits for any change under a name after `seen`, which [`look`](Self::look) has returned.
+    ///
+    /// It may also end without a change. It fails when the connection breaks or stops responding.
+    fn watch_name(self: Arc<Self>, _seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        Box::pin(async {
+            tokio::time::sleep(NAME_POLL_INTERVAL).await;
+            Ok(WatchEvent::Changed)
+        })
+    }
 
     /// Returns the next page of the names that start with `prefix`. It may include other names.
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page>;
@@ -151,6 +169,18 @@ impl NameChange {
             record: None,
             is_record_ephemeral: false,
         }
+    }
+
+    /// One change for each name, which writes nothing.
+    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    pub(crate) fn reads(names: &[Name], may_lag: bool) -> Vec<Self> {
+        names
+            .iter()
+            .map(|name| Self {
+                may_lag,
+                ..Self::of(name)
+            })
+            .collect()
     }
 
     /// A change that writes nothing, and reads only what concerns the lock of `owner`.

@@ -1,66 +1,82 @@
 //! Removes what has ended under names that no caller uses again: cooldowns, records and empty containers.
 //!
-//! Keepers do not coordinate this. Each visits the names in a random order, one at a time, and stops early if it finds
-//! little to remove. So its cost follows the amount of leftovers, apart from the listing.
+//! A keeper sweeps only after it has stored a cooldown or a record itself, so one that holds or waits sends nothing.
+//! Keepers do not coordinate this. Each visits names in a random order, and stops early if it finds little to remove.
+//! It visits more names than it has written to, so the leftovers stay in proportion to the names in use.
 
 use std::mem::take;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::snapshot::Entry;
 use super::store::{NameChange, Session};
 use super::{SessionEngine, record};
+use crate::base::lock;
 use crate::base::name::Name;
 use crate::engine::{Cursor, StepError};
 
-/// The pause between two sweeps, in session timeouts. The first sweep starts after one.
-const TIMEOUTS_PER_SWEEP: u32 = 10;
+pub(super) const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(30);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A sweep ends after this many pages and names that had nothing to remove.
+/// How many names are visited concurrently.
+const NAMES_PER_ROUND: usize = 8;
+
+const PAUSE_PER_ROUND: Duration = Duration::from_millis(80);
+
+/// A sweep ends at the latest after this many pages and names that had nothing to remove.
 const MAX_FRUITLESS_VISITS: usize = 100;
 
-const PAUSE_PER_NAME: Duration = Duration::from_millis(10);
+/// The longest time by which a sweep delays the closing of a keeper. It needs about four round trips.
+const EXIT_SWEEP_LIMIT: Duration = Duration::from_millis(250);
+
+/// What a keeper has stored since its last sweep, and where that sweep ended.
+#[derive(Debug, Default)]
+pub(super) struct SweepState {
+    writes: usize,
+    last_name: Option<Name>,
+    cursor: Cursor,
+}
 
 impl SessionEngine {
-    /// Runs until the session has ended.
-    pub(super) async fn keep_sweeping(self: Arc<Self>, session: Weak<dyn Session>, session_timeout: Duration) {
-        let (mut pause, mut cursor) = (session_timeout, Cursor::default());
-        while timeout(pause, self.closed.wait()).await.is_err() {
-            let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
-                return;
-            };
-            if self.has_stored.load(Ordering::Relaxed) {
-                pause = session_timeout.saturating_mul(TIMEOUTS_PER_SWEEP);
-                if let Err(error) = self.sweep(&*session, &mut cursor).await {
-                    tracing::debug!(?error, "cannot remove what has ended");
-                }
-            }
+    /// Records a write that can outlast its session.
+    pub(super) fn note_lasting_write(&self, name: &Name) {
+        let mut state = lock(&self.sweep_state);
+        state.writes = state.writes.saturating_add(1);
+        state.last_name = Some(name.clone());
+    }
+
+    pub(super) async fn sweep_in_background(&self, session: &dyn Session) {
+        let writes = take(&mut lock(&self.sweep_state).writes);
+        let max_fruitless = writes.saturating_mul(NAMES_PER_ROUND).min(MAX_FRUITLESS_VISITS);
+        if let Err(error) = self.sweep(session, max_fruitless).await {
+            tracing::debug!(?error, "cannot remove what has ended");
         }
     }
 
-    /// Visits the names from `cursor` on, and leaves it at the page for the next sweep.
-    async fn sweep(&self, session: &dyn Session, cursor: &mut Cursor) -> Result<(), StepError> {
+    /// Visits a few names, because the process may never run for long enough to sweep in the background.
+    pub(super) async fn sweep_before_exit(&self) {
+        let SweepState { writes, last_name, .. } = take(&mut *lock(&self.sweep_state));
+        if let (1.., Some(name), Some(session)) = (writes, last_name, self.open_sessions().pop()) {
+            drop(timeout(EXIT_SWEEP_LIMIT, sweep_around(&*session, &name, writes)).await);
+        }
+    }
+
+    /// Visits the pages from where the last sweep ended.
+    async fn sweep(&self, session: &dyn Session, max_fruitless: usize) -> Result<(), StepError> {
         let mut fruitless = 0;
-        while fruitless < MAX_FRUITLESS_VISITS {
-            let (mut names, next) = session.list("", take(cursor)).await?;
+        while fruitless < max_fruitless {
+            let cursor = take(&mut lock(&self.sweep_state).cursor);
+            let (names, next) = session.list("", cursor).await?;
             let is_last = next.is_none();
-            *cursor = next.unwrap_or_default();
-            fastrand::shuffle(&mut names);
-            for name in names {
-                let Ok(name) = Name::new(&name) else { continue };
-                sleep(PAUSE_PER_NAME).await;
-                if fruitless == MAX_FRUITLESS_VISITS || !self.is_in_use(session) {
-                    return Ok(());
+            lock(&self.sweep_state).cursor = next.unwrap_or_default();
+            for round in shuffled(&names).chunks(NAMES_PER_ROUND) {
+                if fruitless >= max_fruitless {
+                    break;
                 }
-                match remove_ended(session, &name).await {
-                    Ok(true) => {}
-                    Err(error) if error.is_transient() => return Err(error),
-                    // A name that refuses this user must not hide the others.
-                    Ok(false) | Err(_) => fruitless += 1,
-                }
+                sleep(PAUSE_PER_ROUND).await;
+                fruitless += visit(session, round).await?;
             }
             if is_last {
                 break;
@@ -69,6 +85,44 @@ impl SessionEngine {
         }
         Ok(())
     }
+}
+
+/// Visits one round of names for each of the `writes`, until a round removes nothing.
+async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Result<(), StepError> {
+    let (mut names, next) = session.list("", Cursor::default()).await?;
+    if next.is_some() {
+        // Every process would see the same first page. Earlier runs of this one have probably used similar names.
+        let length = fastrand::usize(..own.as_str().chars().count());
+        let prefix = String::from_iter(own.as_str().chars().take(length));
+        names = session.list(&prefix, Cursor::default()).await?.0;
+    }
+    names.retain(|name| name != own.as_str());
+    for round in shuffled(&names).chunks(NAMES_PER_ROUND).take(writes) {
+        if visit(session, round).await? == round.len() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn shuffled(names: &[String]) -> Vec<Name> {
+    let mut names = Vec::from_iter(names.iter().filter_map(|name| Name::new(name).ok()));
+    fastrand::shuffle(&mut names);
+    names
+}
+
+/// Returns how many of the names had nothing to remove.
+async fn visit(session: &dyn Session, names: &[Name]) -> Result<usize, StepError> {
+    let mut fruitless = 0;
+    for result in join_all(names.iter().map(|name| remove_ended(session, name))).await {
+        match result {
+            Ok(true) => {}
+            Err(error) if error.is_transient() => return Err(error),
+            // A name that refuses this user must not hide the others.
+            Ok(false) | Err(_) => fruitless += 1,
+        }
+    }
+    Ok(fruitless)
 }
 
 /// Returns whether it removed anything. A name with a holder, a waiter or a running cooldown is left to those.

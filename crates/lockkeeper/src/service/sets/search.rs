@@ -242,7 +242,7 @@ impl Offers {
                         self.moved[index].set(now);
                     }
                     let is_live = channel.is_some_and(|channel| channel.is_live());
-                    pause = recheck_after(settings, self.queues[index].target.spec, found.busy, is_live);
+                    pause = recheck_after(settings, &self.queues[index].target, found.busy, is_live);
                 }
                 Ok(None) => {
                     self.moved[index].set(now);

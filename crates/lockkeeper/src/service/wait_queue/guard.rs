@@ -146,7 +146,9 @@ impl WaitQueue {
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
         // If this future is still polled, its request has ended well before this.
-        let overdue = core.clock_now().plus(core.settings.response_limit + NO_REPLY_AFTER);
+        let overdue = core
+            .clock_now()
+            .plus(hold.request_limit(core.settings.response_limit) + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
         let sent = match server.free_slot(RequestClass::Unlock) {
             Some(_slot) => self.release_directly(hold, deadline).await.map_err(Some),
@@ -180,7 +182,9 @@ impl WaitQueue {
     async fn release_directly(self: &Arc<Self>, hold: &Hold, deadline: Moment) -> Result<Released, StepError> {
         let (core, name) = (&self.core, &self.target.name);
         let cancelled = OnDrop::new(|| self.release_in_background(hold));
-        let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
+        let limit = deadline
+            .since(core.clock_now())
+            .min(hold.request_limit(core.settings.response_limit));
         let step = hold.release_step().into();
         let answer = core.send::<Release>(Lane::Foreground, name, step, limit).await;
         cancelled.disarm();

@@ -99,6 +99,20 @@ impl WaitQueue {
         let core = &self.core;
         let deadline = request.deadline(&core.settings, started);
         let mut now = started;
+        if request.budget == Budget::Try
+            && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration())
+        {
+            // The server's reply starts the patience of the try anew.
+            let opened = core
+                .timeout_at(started.plus(core.settings.unreachable_after), opening)
+                .await;
+            now = core.now();
+            if let Some(Err(error)) = opened
+                && (!error.is_transient() || now >= deadline)
+            {
+                return Err(error.into_error("acquiring", &self.target));
+            }
+        }
         loop {
             if request.budget == Budget::Try && self.target.spec.has_one_hold() {
                 let (patience, yielded) = (

@@ -76,6 +76,7 @@ pub(super) struct Revocation {
     queue: Arc<WaitQueue>,
     release: Release,
     requests: Arc<InFlightRequests>,
+    lease: Duration,
     /// When the key has expired even if no release arrives.
     expires: Moment,
     /// The class of the first request.
@@ -98,6 +99,7 @@ impl Revocation {
             queue: Arc::clone(queue),
             release,
             requests: Arc::clone(&attempt.step.requests),
+            lease: Duration::from_millis(attempt.step.lease),
             expires: queue.core.latest_expiry(lease_ms),
             class: RequestClass::AttemptCleanUp,
             may_have_released: false,
@@ -174,10 +176,13 @@ impl Revocation {
 
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
-        let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
+        let (core, sent) = (&self.queue.core, self.queue.core.clock_now());
+        let limit = self.requests.pace.limit(core.settings.response_limit, self.lease);
         self.release.unanswered = self.requests.if_open();
         let (name, step) = (&self.release.target.name, self.release.clone().into());
-        let pause = match core.send::<Release>(Lane::Background, name, step, limit).await {
+        let result = core.send::<Release>(Lane::Background, name, step, limit).await;
+        self.requests.pace.note(core.clock_now().since(sent));
+        let pause = match result {
             Ok(answer) => {
                 self.report(Some(match answer.reply {
                     Released::NotThere if self.may_have_released => Released::Unclear,

@@ -18,6 +18,7 @@ use crate::backend::session::store::{Committed, Ensemble, NameAccess, NameChange
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::name::Name;
+use crate::base::pace::ReplyPace;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::simulation::{Call, CallKind, Link};
 
@@ -29,6 +30,7 @@ pub(crate) struct ModelClient {
     pub(super) options: SessionOptions,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) round_trips: Arc<AtomicU64>,
+    pub(super) pace: Arc<ReplyPace>,
 }
 
 #[derive(Debug)]
@@ -49,8 +51,13 @@ pub(super) fn session_gone() -> StepError {
 }
 
 impl ModelClient {
+    pub(super) fn limit(&self) -> Duration {
+        self.pace
+            .limit(self.options.response_limit, self.options.session_timeout)
+    }
+
     /// Sends a call. A driver knows that one which writes nothing has had no effect.
-    fn call<T: Send + 'static>(
+    pub(super) fn call<T: Send + 'static>(
         &self,
         call: Call,
         mut run: impl FnMut(&mut ServerState) -> Result<T, StepError> + Send + 'static,
@@ -59,7 +66,7 @@ impl ModelClient {
         let is_counted = !matches!(call.kind, Heartbeat | Entries | Watch | Open);
         self.round_trips.fetch_add(is_counted.into(), Ordering::Relaxed);
         let only_reads = matches!(call.kind, Read | Inspect | List | Entries | Watch);
-        let (model, limit) = (self.model.clone(), self.options.response_limit);
+        let (model, limit) = (self.model.clone(), self.limit());
         let reply = self.link.call(call, limit, move || model.serve(&mut run));
         let without_effect = move |error: StepError| {
             if only_reads {
@@ -68,7 +75,11 @@ impl ModelClient {
                 error
             }
         };
-        reply.map_err(without_effect).boxed()
+        let (pace, sent) = (Arc::clone(&self.pace), tokio::time::Instant::now());
+        reply
+            .inspect(move |_| pace.note(sent.elapsed()))
+            .map_err(without_effect)
+            .boxed()
     }
 
     /// The moment that an answered request proves.
@@ -85,13 +96,9 @@ impl ModelClient {
 }
 
 impl Ensemble for ModelClient {
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
+    fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
         Box::pin(async move {
-            let (sent, link, timeout) = (
-                Moment::of(&*self.clock),
-                self.link.number(),
-                self.options.session_timeout,
-            );
+            let (sent, link) = (Moment::of(&*self.clock), self.link.number());
             let opening = self.call(Call::new(CallKind::Open, NODE), move |state| {
                 Ok(state.open(link, timeout))
             });
@@ -118,6 +125,21 @@ impl Ensemble for ModelClient {
 }
 
 impl NameAccess for ModelClient {
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        let reads = NameChange::reads(names, may_lag);
+        self.call(call_of(&reads), move |state| {
+            Ok(reads
+                .iter()
+                .map(|read| state.snapshot_for(read, state.revision, u64::MAX))
+                .collect())
+        })
+    }
+
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        let (name, seen, entries) = (seen.name.clone(), seen.revision, Vec::new());
+        Box::pin(async move { self.wait_for(None, Watched { name, seen, entries }).await })
+    }
+
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         let (call, read) = (call_about(CallKind::Read, name), NameChange::of(name));
         self.call(call, move |state| {
@@ -196,6 +218,14 @@ impl ModelSession {
 }
 
 impl NameAccess for ModelSession {
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        Box::pin(async move { Ok(self.commit(&NameChange::reads(names, may_lag)).await?.snapshots) })
+    }
+
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        self.watch(seen, Vec::new())
+    }
+
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         self.commit_one(NameChange::of(name))
     }
@@ -307,7 +337,13 @@ impl Session for ModelSession {
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         let (name, seen) = (seen.name.clone(), seen.revision);
-        Box::pin(async move { self.wait_for(Watched { name, seen, entries }).await })
+        Box::pin(async move {
+            self.checked(
+                self.client
+                    .wait_for(Some(self.id), Watched { name, seen, entries })
+                    .await,
+            )
+        })
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {

@@ -32,6 +32,7 @@ use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::Ensemble;
 use crate::backend::session::url::UrlSyntax;
 use crate::base::clock::Clock;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::{lock, task};
 use crate::error::Error;
 use crate::keeper::{Keeper, KeeperBuilder};
@@ -113,12 +114,17 @@ impl SessionModel {
         self.keeper_with(link, builder, SessionOptions::default())
     }
 
-    /// A keeper that has connected, as by [`KeeperBuilder::connect`]. It has a session if it records its process.
+    /// A keeper that has connected, as by [`KeeperBuilder::connect`]. It has also opened the session of the
+    /// default lease, so that its first call takes as long as the next.
     ///
     /// # Errors
     /// If the server does not reply.
     pub async fn connect(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Result<Keeper, Error> {
-        self.keeper_with(link, builder, options).connected().await
+        let keeper = self.keeper_with(link, builder, options).connected().await?;
+        if let Some(opening) = keeper.core.engine.prepare(DEFAULT_LEASE) {
+            opening.await.map_err(|error| error.into_nameless_error("connecting"))?;
+        }
+        Ok(keeper)
     }
 
     /// Like [`keeper`](Self::keeper), with other limits.
@@ -145,6 +151,7 @@ impl SessionModel {
             options,
             clock,
             round_trips: Arc::default(),
+            pace: Arc::default(),
         })
     }
 

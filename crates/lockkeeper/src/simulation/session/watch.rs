@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::calls::call_for;
-use super::client::{ModelSession, session_gone};
+use super::client::{ModelClient, session_gone};
 use super::flavour::RemovalReport;
 use super::history::LATEST;
 use super::server::{ServerState, WakerKey};
@@ -46,15 +46,15 @@ impl ServerState {
         !self.is_steady && fastrand::u32(..WATCHES_PER_WHIM) == 0
     }
 
-    fn poll_watch(&mut self, session: u64, epoch: u64, watched: &Watched) -> WatchState {
+    fn poll_watch(&mut self, session: Option<u64>, epoch: u64, watched: &Watched) -> WatchState {
         if epoch != self.watch_epoch {
             return WatchState::Broken;
         }
-        if self.freedoms.needs_session && !self.sessions.contains_key(&session) {
+        if self.freedoms.needs_session && !session.is_some_and(|id| self.sessions.contains_key(&id)) {
             return WatchState::SessionGone;
         }
         if let Some(event) = self.event(watched) {
-            self.note_seen(Some(session), self.revision);
+            self.note_seen(session, self.revision);
             return WatchState::Ended(event);
         }
         let name = (watched.entries.is_empty()).then(|| WakerKey::Name(watched.name.as_str().to_owned()));
@@ -90,9 +90,8 @@ impl ServerState {
     }
 }
 
-impl ModelSession {
-    pub(super) async fn wait_for(&self, watched: Watched) -> Result<WatchEvent, StepError> {
-        let client = &self.client;
+impl ModelClient {
+    pub(super) async fn wait_for(&self, session: Option<u64>, watched: Watched) -> Result<WatchEvent, StepError> {
         let describe = |kind| Call {
             names: vec![watched.name.as_str().to_owned()],
             ..call_for(kind, &watched.entries)
@@ -101,7 +100,7 @@ impl ModelSession {
         let epoch = register().await?;
         let ending = async {
             loop {
-                match client.model.with(|state| state.poll_watch(self.id, epoch, &watched)) {
+                match self.model.with(|state| state.poll_watch(session, epoch, &watched)) {
                     WatchState::Ended(event) => return Ok(event),
                     WatchState::Waiting(wakers) => drop(select_all(wakers).await),
                     WatchState::Broken => return Err(StepError::not_sent("the watch broke")),
@@ -110,7 +109,7 @@ impl ModelSession {
             }
         };
         let spurious = async {
-            let is_spurious = client.model.with(|state| state.has_whim());
+            let is_spurious = self.model.with(|state| state.has_whim());
             let delay = is_spurious.then(|| Duration::from_millis(fastrand::u64(1..=MAX_SPURIOUS_DELAY_MS)));
             if OptionFuture::from(delay.map(sleep)).await.is_none() {
                 pending::<()>().await;
@@ -119,7 +118,7 @@ impl ModelSession {
         // A driver finds a silent connection by asking.
         let silence = async {
             loop {
-                client.link.disconnected(NODE).await;
+                self.link.disconnected(NODE).await;
                 if let Err(error) = register().await {
                     return error;
                 }
@@ -132,15 +131,14 @@ impl ModelSession {
             () = spurious => Ok(WatchEvent::Changed),
         };
         let (arrival, arrived) = oneshot::channel();
-        let (mut arrival, limit) = (Some(arrival), client.options.response_limit);
+        let (mut arrival, limit) = (Some(arrival), self.limit());
         let signal = describe(CallKind::Signal);
-        client
-            .link
+        self.link
             .signal(signal, move || _ = arrival.take().map(|it| it.send(())));
         // The client cannot tell a lost event from a late one.
         let arrived = arrived.or_else(|_| pending::<Result<(), ()>>());
         match timeout(limit, arrived).await {
-            Ok(_) => self.checked(event),
+            Ok(_) => event,
             Err(_) => Err(StepError::none(Cause::no_reply("watch event", ADDRESS, limit))),
         }
     }

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod deadlines;
+mod idle;
 mod local_handoff;
 mod model;
 mod operators;

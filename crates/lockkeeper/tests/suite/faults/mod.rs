@@ -3,3 +3,4 @@
 mod lost_replies;
 pub(crate) mod redis;
 pub(crate) mod session;
+mod slow;

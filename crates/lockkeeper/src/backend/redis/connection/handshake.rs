@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
@@ -13,6 +14,7 @@ use crate::backend::redis::naming::connection_name;
 use crate::backend::redis::refusal::{not_connected, plain_text_port, server_refused};
 use crate::backend::redis::reply::{is_master, text, time_reply};
 use crate::backend::redis::server::ServerOffset;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::engine::{Cause, StepError, no_reply};
 use crate::error::Refusal;
 
@@ -26,7 +28,7 @@ impl Connection {
 
     /// Like [`open`](Self::open), with a handler for push messages.
     pub(crate) fn open_with_pushes(server: &Arc<Server>, on_push: PushHandler) -> ReplyFuture<'_, Self> {
-        let limit = server.config.options.connect_limit;
+        let limit = connect_limit(server);
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
             tokio::select! {
@@ -40,7 +42,10 @@ impl Connection {
             move |_| StepError::not_sent(format!("{}: {}", server.config.server(), no_reply("connection", limit)));
         Box::pin(async move {
             let config = server.config.with_current_credentials().await?;
-            timeout(limit, opening(config)).await.map_err(timed_out)?
+            let started = Instant::now();
+            let opened = timeout(limit, opening(config)).await;
+            server.connect_pace.note(started.elapsed());
+            opened.map_err(timed_out)?
         })
     }
 
@@ -91,7 +96,7 @@ impl Connection {
             replies: AtomicU64::new(0),
         };
         if config.learns_uptime() {
-            let until = Instant::now() + config.options.connect_limit;
+            let until = Instant::now() + connect_limit(server);
             match connection.request(redis::cmd("INFO").arg("server"), until).await {
                 Err(error) if !error.is_final() => return Err(error),
                 // An error reply is stored too. It leaves the connection usable.
@@ -100,6 +105,12 @@ impl Connection {
         }
         Ok(connection)
     }
+}
+
+fn connect_limit(server: &Server) -> Duration {
+    server
+        .connect_pace
+        .connect_limit(server.config.options.connect_limit, DEFAULT_LEASE)
 }
 
 /// Sets a flag when the driver's task ends, whether the connection broke or the runtime shut down.

@@ -86,7 +86,11 @@ pub(super) struct Contender {
 pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mpsc::UnboundedReceiver<ContenderStep>) {
     loop {
         match engine.session().await {
-            Ok(session) => Contender::new(&engine, &step, session).serve(&mut steps).await,
+            Ok(used) => {
+                Contender::new(&engine, &step, Arc::clone(&used.session))
+                    .serve(&mut steps)
+                    .await
+            }
             Err(error) => match steps.try_recv() {
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
                 Ok(ContenderStep::Renew(.., reply)) => drop(reply.send(Ok(Renewed::Gone))),

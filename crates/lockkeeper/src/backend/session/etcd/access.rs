@@ -1,5 +1,7 @@
 //! Reading and removing, which need no lease. A full etcd grants none.
 
+use std::sync::Arc;
+
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 
@@ -10,7 +12,7 @@ use super::messages::{Compare, DeleteRequest, RequestOp, TxnRequest};
 use super::status::incomplete_reply;
 use super::txn::MAX_OPERATIONS;
 use crate::backend::session::snapshot::{Entry, Role, Snapshot};
-use crate::backend::session::store::{NameAccess, SessionFuture};
+use crate::backend::session::store::{NameAccess, NameChange, SessionFuture, WatchEvent};
 use crate::base::name::Name;
 use crate::engine::{Cause, Cursor, Page, StepError};
 use crate::error::Refusal;
@@ -22,6 +24,19 @@ impl NameAccess for EtcdClient {
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         self.read_name(name, true).boxed()
+    }
+
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        Box::pin(async move {
+            Ok(self
+                .read_names(&NameChange::reads(names, may_lag), Vec::new())
+                .await?
+                .snapshots)
+        })
+    }
+
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        self.watch(seen, Vec::new())
     }
 
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {

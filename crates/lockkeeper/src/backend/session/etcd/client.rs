@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{AuthToken, MemberConnection};
+use super::feed_table::Feeds;
 use super::keys::KeyRoot;
 use super::messages::{RequestOp, ResponseOp, Rpc};
 use super::status::is_member_fault;
@@ -20,7 +21,9 @@ use crate::backend::session::config::SessionConfig;
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::lock;
+use crate::base::pace::ReplyPace;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 use crate::error::Effect;
@@ -40,8 +43,11 @@ pub(super) struct EtcdClient {
     pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
     /// It shrinks when a group exceeds a limit, which a server may have set lower. Then it grows slowly.
     pub(super) group_capacity: AtomicUsize,
-    /// How long the client waits for a reply before it also tries something else.
-    hedge_delay: Duration,
+    pub(super) feeds: Arc<Feeds>,
+    /// The shortest and the longest of the default lease and the timeouts of all sessions so far.
+    timeouts: Mutex<(Duration, Duration)>,
+    reply_pace: ReplyPace,
+    connect_pace: ReplyPace,
     in_flight: Semaphore,
     current: Mutex<Option<Arc<MemberConnection>>>,
     /// The result of the last search for a member, and when it ended. Locked during a search.
@@ -63,7 +69,6 @@ type MemberSearch = Result<Arc<MemberConnection>, StepError>;
 
 impl EtcdClient {
     pub(super) fn new(config: &SessionConfig) -> Arc<Self> {
-        let hedge_delay = (config.session_timeout / 16).min(config.options.response_limit / 4);
         Arc::new_cyclic(|this| Self {
             config: Arc::new(config.clone()),
             root: KeyRoot::new(&config.root),
@@ -71,11 +76,32 @@ impl EtcdClient {
             this: Weak::clone(this),
             grouping: Mutex::new(Grouping::new()),
             group_capacity: AtomicUsize::new(GROUP_CAPACITY),
-            hedge_delay: hedge_delay.clamp(NO_REPLY_AFTER / 5, NO_REPLY_AFTER),
+            feeds: Arc::default(),
+            timeouts: Mutex::new((DEFAULT_LEASE, DEFAULT_LEASE)),
+            reply_pace: ReplyPace::new(),
+            connect_pace: ReplyPace::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             current: Mutex::default(),
             last_search: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Adapts the time limits to a session with this timeout.
+    pub(super) fn serve_session(&self, timeout: Duration) {
+        let (shortest, longest) = &mut *lock(&self.timeouts);
+        (*shortest, *longest) = (timeout.min(*shortest), timeout.max(*longest));
+    }
+
+    /// How long the client waits for a reply before it also tries something else.
+    fn hedge_delay(&self) -> Duration {
+        let delay = (lock(&self.timeouts).0 / 16).min(self.config.options.response_limit / 4);
+        delay.clamp(NO_REPLY_AFTER / 5, NO_REPLY_AFTER)
+    }
+
+    /// How long the client waits for a reply before it gives up the connection.
+    pub(super) fn reply_limit(&self) -> Duration {
+        self.reply_pace
+            .silence_limit(self.config.options.response_limit, lock(&self.timeouts).1)
     }
 
     /// Sends a request that changes no key.
@@ -116,13 +142,13 @@ impl EtcdClient {
         if connection.is_retired() {
             return Err(StepError::none(connection.retired().await));
         }
-        let (limit, term) = (self.config.options.response_limit, connection.term());
+        let (limit, term, sent) = (self.reply_limit(), connection.term(), Instant::now());
         // Requests that a member forwarded to a lost leader are never answered.
         let leader_changed = async {
-            sleep(self.hedge_delay).await;
+            sleep(self.hedge_delay()).await;
             while connection.term() == term {
                 drop(self.search().await);
-                sleep(self.hedge_delay).await;
+                sleep(self.hedge_delay()).await;
             }
         };
         let result = tokio::select! {
@@ -132,6 +158,7 @@ impl EtcdClient {
             () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
             () = sleep(limit) => Err(StepError::possible(Cause::no_reply("answer", &connection.address, limit))),
         };
+        self.reply_pace.note(sent.elapsed());
         if let Err(error) = &result
             && is_member_fault(error)
         {
@@ -178,10 +205,11 @@ impl EtcdClient {
     async fn keep_or_replace(&self, old: Arc<MemberConnection>, token: AuthToken) -> MemberSearch {
         let started = Instant::now();
         let replacement = async {
-            sleep(self.hedge_delay).await;
-            let new = self.connect(Some(&old.address), token.clone()).await?;
+            sleep(self.hedge_delay()).await;
+            let limit = self.config.options.connect_limit.max(self.reply_limit());
+            let new = self.connect_within(limit, Some(&old.address), token.clone()).await?;
             // After a stall of the whole cluster, both connections respond at about the same time.
-            sleep(self.hedge_delay / 2).await;
+            sleep(self.hedge_delay() / 2).await;
             old.retire(Cause::no_reply("answer", &old.address, started.elapsed()));
             Ok(new)
         };
@@ -202,16 +230,27 @@ impl EtcdClient {
         }
     }
 
-    /// Tries all addresses of all members, and `previous` last.
     async fn connect(&self, previous: Option<&HostAddress>, token: AuthToken) -> MemberSearch {
+        let (started, longest) = (Instant::now(), lock(&self.timeouts).1);
+        let limit = self
+            .connect_pace
+            .connect_limit(self.config.options.connect_limit, longest);
+        let result = self.connect_within(limit, previous, token).await;
+        self.connect_pace.note(started.elapsed());
+        result
+    }
+
+    /// Tries all addresses of all members, and `previous` last.
+    async fn connect_within(&self, limit: Duration, previous: Option<&HostAddress>, token: AuthToken) -> MemberSearch {
+        let shortest = lock(&self.timeouts).0;
         let search = HostSearch {
             hosts: &self.config.members,
             previous,
             first: 0,
-            stagger: self.hedge_delay.min(self.config.options.connect_limit / 4),
+            stagger: self.hedge_delay().min(self.config.options.connect_limit / 4),
             // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
-            repeat_after: (self.config.session_timeout / 8).max(NO_REPLY_AFTER),
-            limit: self.config.options.connect_limit,
+            repeat_after: (shortest / 8).max(NO_REPLY_AFTER),
+            limit,
         };
         let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
         search.run(open).await.map(Arc::new)

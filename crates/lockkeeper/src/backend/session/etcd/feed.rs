@@ -1,12 +1,11 @@
-//! The watch stream of a session, which keeps one [mirror](super::mirror) current for each name that is watched.
+//! The watch stream of a client, which keeps one [mirror](super::mirror) current for each name that is watched.
 //!
 //! The server handles a watch that starts in the past only every 100 ms. So each watch starts at the present, and the
 //! keys are read after that.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -16,42 +15,15 @@ use tonic::Status;
 
 use super::client::EtcdClient;
 use super::connection::MemberConnection;
+use super::feed_table::{Feed, FeedTable, Feeds};
 use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::mirror::KeyMirror;
 use super::txn::end_of;
 use crate::base::lock;
 use crate::base::task;
-use crate::engine::StepError;
 
 /// How often unused watches are cancelled, and a silent member is probed.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Debug)]
-struct Feed {
-    mirror: Arc<KeyMirror>,
-    /// Whether there was a new subscriber since the last upkeep. A busy name thus keeps its watch between two waits.
-    is_recent: bool,
-}
-
-impl Drop for Feed {
-    fn drop(&mut self) {
-        self.mirror.end(StepError::not_sent("the watch stream ended"));
-    }
-}
-
-#[derive(Debug, Default)]
-struct FeedTable {
-    /// The requests of the stream, while one runs.
-    requests: Option<mpsc::UnboundedSender<WatchRequest>>,
-    ids: HashMap<String, i64>,
-    feeds: HashMap<i64, Feed>,
-    last_id: i64,
-    /// Whether a response has arrived since the last upkeep.
-    has_responded: bool,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Feeds(Mutex<FeedTable>);
 
 impl Feeds {
     /// Returns the mirror of a name's prefix. It ends if the stream breaks, or if the server cancels a watch.

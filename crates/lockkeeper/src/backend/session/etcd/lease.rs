@@ -48,10 +48,10 @@ struct LeaseOrigin {
 }
 
 impl SessionLease {
-    pub(super) async fn open(client: &EtcdClient, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
+    pub(super) async fn open(client: &EtcdClient, timeout: Duration, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
         let term = client.connection().await?.term();
         let sent = Moment::of(&*clock);
-        let lease = client.read(grant(client.config.session_timeout)).await?;
+        let lease = client.read(grant(timeout)).await?;
         let (timeout, replaced) = (Duration::from_secs(lease.ttl.max(0).cast_unsigned()), Vec::new());
         Ok(Self {
             proof: Arc::new(SessionProof::new(timeout, sent)),

@@ -5,6 +5,7 @@ mod client;
 mod connection;
 mod cooldown;
 mod feed;
+mod feed_table;
 mod fence;
 mod group;
 mod keys;
@@ -22,6 +23,7 @@ mod txn;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use self::client::EtcdClient;
 use self::session::EtcdSession;
@@ -53,8 +55,10 @@ impl EtcdCluster {
 }
 
 impl Ensemble for EtcdCluster {
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
-        Box::pin(async move { Ok(Arc::new(EtcdSession::open(&self).await?) as _) })
+    fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        self.client.serve_session(timeout);
+        self.heartbeat_client.serve_session(timeout);
+        Box::pin(async move { Ok(Arc::new(EtcdSession::open(&self, timeout).await?) as _) })
     }
 
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {

@@ -7,20 +7,52 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
-use super::messages::{KeyValue, RangeRequest, RangeResponse};
+use super::client::EtcdClient;
+use super::messages::{Compare, KeyValue, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 use super::mirror::{KeyCensus, KeyMirror};
-use super::session::EtcdSession;
 use super::status::incomplete_reply;
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
-use crate::backend::session::store::{Committed, NameChange};
+use crate::backend::session::store::{Committed, NameChange, SessionFuture, WatchEvent};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::StepError;
 
-impl EtcdSession {
-    pub(super) fn mirror(&self, name: &Name) -> Arc<KeyMirror> {
-        self.feeds.subscribe(&self.client, &self.client.root.prefix(name))
+impl EtcdClient {
+    fn mirror(&self, name: &Name) -> Arc<KeyMirror> {
+        let this = self.this.upgrade().expect("the client is in use");
+        self.feeds.subscribe(&this, &self.root.prefix(name))
+    }
+
+    pub(super) fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
+        Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
+    }
+
+    /// Commits changes that write nothing.
+    pub(super) async fn read_names(
+        &self,
+        changes: &[NameChange],
+        conditions: Vec<Compare>,
+    ) -> Result<Committed, StepError> {
+        let first_keys = |change: &NameChange| self.first_keys(&self.root.prefix(&change.name));
+        if let ([change], []) = (changes, &conditions[..]) {
+            let found = self.read(first_keys(change)).await?;
+            return self.committed(changes, true, found.header.revision, vec![found]).await;
+        }
+        let reads = Vec::from_iter(changes.iter().map(first_keys).map(RequestOp::read));
+        let response = self.read(TxnRequest::new(conditions, reads.clone(), reads)).await?;
+        self.transacted(changes, response).await
+    }
+
+    pub(super) async fn transacted(
+        &self,
+        changes: &[NameChange],
+        response: TxnResponse,
+    ) -> Result<Committed, StepError> {
+        let (is_applied, revision) = (response.succeeded, response.header.revision);
+        let found = response.flatten().into_iter().filter_map(|response| response.range);
+        self.committed(changes, is_applied, revision, found.collect()).await
     }
 
     /// The read of a name within a transaction.
@@ -33,7 +65,7 @@ impl EtcdSession {
     }
 
     /// Completes the reply to a transaction, which has `found` the first keys of each name.
-    pub(super) async fn committed(
+    async fn committed(
         &self,
         changes: &[NameChange],
         is_applied: bool,
@@ -48,12 +80,12 @@ impl EtcdSession {
             is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };
         for change in changes.iter().filter(|change| has_changed(change)) {
-            let mirror = self.feeds.existing(&self.client.root.prefix(&change.name));
+            let mirror = self.feeds.existing(&self.root.prefix(&change.name));
             mirror.inspect(|mirror| mirror.note_write(revision));
         }
         let mut snapshots = Vec::new();
         for (change, found) in changes.iter().zip(found) {
-            let mut snapshot = self.client.snapshot(&change.name, revision, found.kvs, false).await;
+            let mut snapshot = self.snapshot(&change.name, revision, found.kvs, false).await;
             if found.more && !(change.if_empty && !is_applied && has_only_locks(&snapshot)) {
                 let census = KeyCensus {
                     revision,
@@ -70,7 +102,7 @@ impl EtcdSession {
                     Err(error) if changes.iter().any(writes) => return Err(StepError::possible(error.cause)),
                     read => read?,
                 };
-                snapshot = self.client.snapshot(&change.name, revision, keys, false).await;
+                snapshot = self.snapshot(&change.name, revision, keys, false).await;
             }
             snapshots.push(snapshot);
         }
@@ -78,12 +110,12 @@ impl EtcdSession {
     }
 
     async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
-        let (mirror, limit) = (self.mirror(&change.name), self.client.config.options.response_limit);
+        let (mirror, limit) = (self.mirror(&change.name), self.reply_limit());
         let mirrored = mirror.revision(limit).await?;
         // The number of keys alone would miss that one was added and another removed.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
-            let found = self.client.read(newest).await?;
+            let found = self.read(newest).await?;
             census = KeyCensus {
                 revision: found.header.revision,
                 keys: found.count,

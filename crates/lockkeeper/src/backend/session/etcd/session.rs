@@ -9,9 +9,8 @@ use tokio::runtime::Handle;
 
 use super::access::still_exists;
 use super::client::EtcdClient;
-use super::feed::Feeds;
 use super::lease::SessionLease;
-use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
+use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest};
 use super::{EtcdCluster, keys, status};
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot, TokenBlock};
@@ -28,18 +27,16 @@ pub(super) struct EtcdSession {
     /// The first lease, which is part of each key.
     id: i64,
     lease: SessionLease,
-    pub(super) feeds: Arc<Feeds>,
     /// The number in the key of the next entry.
     next_number: AtomicU64,
 }
 
 impl EtcdSession {
-    pub(super) async fn open(cluster: &EtcdCluster) -> Result<Self, StepError> {
-        let lease = SessionLease::open(&cluster.client, Arc::clone(&cluster.clock)).await?;
+    pub(super) async fn open(cluster: &EtcdCluster, timeout: Duration) -> Result<Self, StepError> {
+        let lease = SessionLease::open(&cluster.client, timeout, Arc::clone(&cluster.clock)).await?;
         Ok(Self {
             id: lease.fence.lease(),
             lease,
-            feeds: Arc::default(),
             next_number: AtomicU64::new(1),
             client: Arc::clone(&cluster.client),
             heartbeat_client: Arc::clone(&cluster.heartbeat_client),
@@ -56,28 +53,20 @@ impl EtcdSession {
     }
 
     async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let (mut conditions, mut writes, mut reads) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut conditions, mut writes) = (Vec::new(), Vec::new());
         let (client, fence) = (&self.client, &self.lease.fence);
         let prefixes = Vec::from_iter(changes.iter().map(|change| client.root.prefix(&change.name)));
         for (change, prefix) in changes.iter().zip(&prefixes) {
             add_conditions(&mut conditions, prefix, change);
             self.add_writes(&mut writes, prefix, change);
-            reads.push(RequestOp::read(self.first_keys(prefix)));
         }
-        let response = match changes {
-            _ if !writes.is_empty() => {
-                let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
-                fence.transact(client, &prefixes, &conditions, &writes, &reads).await?
-            }
-            [_] if conditions.is_empty() => {
-                let found = client.read(self.first_keys(&prefixes[0])).await?;
-                return self.committed(changes, true, found.header.revision, vec![found]).await;
-            }
-            _ => client.read(TxnRequest::new(conditions, reads.clone(), reads)).await?,
-        };
-        let (is_applied, revision) = (response.succeeded, response.header.revision);
-        let found = response.flatten().into_iter().filter_map(|response| response.range);
-        self.committed(changes, is_applied, revision, found.collect()).await
+        if writes.is_empty() {
+            return client.read_names(changes, conditions).await;
+        }
+        let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
+        let reads = Vec::from_iter(prefixes.iter().map(|prefix| RequestOp::read(client.first_keys(prefix))));
+        let response = fence.transact(client, &prefixes, &conditions, &writes, &reads).await?;
+        client.transacted(changes, response).await
     }
 
     fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &NameChange) {
@@ -176,8 +165,7 @@ impl Session for EtcdSession {
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
-        Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
+        Arc::clone(&self.client).watch(seen, entries)
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {

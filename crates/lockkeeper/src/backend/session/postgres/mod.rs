@@ -45,7 +45,7 @@ impl PostgresServers {
 }
 
 impl Ensemble for PostgresServers {
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
+    fn open(self: Arc<Self>, _timeout: std::time::Duration) -> SessionFuture<'static, Arc<dyn Session>> {
         let opening = PostgresSession::open(Arc::clone(&self.database), Arc::clone(&self.clock));
         Box::pin(async { Ok(Arc::new(opening.await?) as _) })
     }

@@ -30,7 +30,7 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::task;
 use crate::connect::ServerStream;
-use crate::engine::{Cause, SessionProof, StepError};
+use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError};
 
 /// How long a connection with watches may be silent before the client checks it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -234,7 +234,15 @@ impl ZooKeeperConnection {
         requests: impl FnOnce(Arc<Client>) -> F,
     ) -> Result<T, StepError> {
         let client = lock(&self.traffic).client.clone().filter(|_| !self.is_closed());
-        let mut requests = pin!(requests(client.ok_or_else(|| self.lost())?));
+        let client = client.ok_or_else(|| self.lost())?;
+        let requests = pin!(requests(Arc::clone(&client)));
+        let mut requests = pin!(async {
+            tokio::select! {
+                biased;
+                result = requests => result,
+                never = self.follow_progress(&client) => match never {},
+            }
+        });
         let (limit, mut since) = (self.terms.silence_limit, Instant::now());
         let result = loop {
             match timeout_at(since + limit, &mut requests).await {
@@ -263,6 +271,26 @@ impl ZooKeeperConnection {
         result
     }
 
+    /// Notes that a slow member still answers, because a call of several round trips shows that only at its end.
+    async fn follow_progress(&self, client: &Client) -> Infallible {
+        loop {
+            sleep(NO_REPLY_AFTER).await;
+            if self.claim_probe(NO_REPLY_AFTER) && client.sync("/").boxed().await.is_ok() {
+                lock(&self.traffic).last_reply = Instant::now();
+            }
+        }
+    }
+
+    /// Whether the caller must send a probe, because there was neither a reply nor a probe within `interval`.
+    fn claim_probe(&self, interval: Duration) -> bool {
+        let mut traffic = lock(&self.traffic);
+        let is_due = traffic.last_reply.max(traffic.last_probe).elapsed() >= interval;
+        if is_due {
+            traffic.last_probe = Instant::now();
+        }
+        is_due
+    }
+
     /// Waits for the event of a watcher. Polling one after the end of the driver's task would panic.
     pub(super) async fn event<T>(&self, event: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
@@ -277,15 +305,7 @@ impl ZooKeeperConnection {
     async fn probe_while_silent(&self) -> Infallible {
         loop {
             sleep(PROBE_INTERVAL / 2).await;
-            let is_due = {
-                let mut traffic = lock(&self.traffic);
-                let is_due = traffic.last_reply.max(traffic.last_probe).elapsed() >= PROBE_INTERVAL;
-                if is_due {
-                    traffic.last_probe = Instant::now();
-                }
-                is_due
-            };
-            if is_due {
+            if self.claim_probe(PROBE_INTERVAL) {
                 // This needs the leader but not its disk. Without a reply, `run` closes the connection.
                 drop(self.run_at_once(async |client| client.sync("/").await).boxed().await);
             }

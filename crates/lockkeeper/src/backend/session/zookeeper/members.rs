@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use zookeeper_client::{Client, Error as DriverError, SessionInfo};
 
 use super::connection::{self, ZooKeeperConnection};
@@ -16,6 +16,7 @@ use super::probe;
 use crate::backend::session::config::SessionConfig;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
+use crate::base::pace::ReplyPace;
 use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError, no_reply};
@@ -33,6 +34,8 @@ pub(crate) struct ZooKeeperEnsemble {
     pub(super) round_trips: Arc<AtomicU64>,
     /// The address of the last connection, which is tried last.
     previous: Mutex<Option<HostAddress>>,
+    /// How long the last search for a member took.
+    pace: ReplyPace,
 }
 
 /// What is needed to resume a session.
@@ -53,22 +56,30 @@ impl ZooKeeperEnsemble {
             clock,
             round_trips: Arc::default(),
             previous: Mutex::default(),
+            pace: ReplyPace::new(),
         })
     }
 
     /// Resumes a session, or opens one. After that, the member has applied every earlier write of the session.
     pub(super) async fn connect(
         &self,
+        session_timeout: Duration,
         resumed: Option<&SessionIdentity>,
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let (options, old_timeout) = (&self.config.options, resumed.map(|session| session.proof.timeout));
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
-        let limit = options.connect_limit.min(longest_silence);
+        let limit = self
+            .pace
+            .limit(options.connect_limit, session_timeout)
+            .min(longest_silence);
         let digest = self.digest().await?;
-        let (member, tick) = self.find_member(limit).await?;
+        let started = Instant::now();
+        let found = self.find_member(limit).await;
+        self.pace.note(started.elapsed());
+        let (member, tick) = found?;
         *lock(&self.previous) = Some(member.clone());
 
-        let wanted = old_timeout.unwrap_or(self.config.session_timeout.max(tick * WANTED_TICKS));
+        let wanted = old_timeout.unwrap_or(session_timeout.max(tick * WANTED_TICKS));
         let mut connector = Client::connector();
         if let Some(digest) = digest {
             connector = connector.with_auth("digest", digest.as_bytes());
@@ -111,7 +122,10 @@ impl ZooKeeperEnsemble {
         let settings = connection::MemberTerms {
             address: address.clone(),
             tick,
-            silence_limit: options.response_limit.min(granted / SILENCES_PER_TIMEOUT),
+            silence_limit: self
+                .pace
+                .silence_limit(options.response_limit, granted)
+                .min(granted / SILENCES_PER_TIMEOUT),
             proof: Arc::clone(&proof),
             clock: Arc::clone(&self.clock),
         };

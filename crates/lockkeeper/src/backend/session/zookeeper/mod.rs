@@ -21,14 +21,15 @@ mod write;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 pub(crate) use self::members::ZooKeeperEnsemble;
 use self::session::ZooKeeperSession;
 use crate::backend::session::store::{Ensemble, Session, SessionFuture};
 
 impl Ensemble for ZooKeeperEnsemble {
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
-        Box::pin(async { Ok(ZooKeeperSession::open(self).await? as _) })
+    fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        Box::pin(async move { Ok(ZooKeeperSession::open(self, timeout).await? as _) })
     }
 
     fn round_trips(&self) -> u64 {
@@ -40,7 +41,7 @@ impl Ensemble for ZooKeeperEnsemble {
 impl ZooKeeperEnsemble {
     /// Reads a node outside of the URL's path, in a session of its own. Returns `None` if the read fails.
     pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
-        let (connection, _) = self.connect(None).await?;
+        let (connection, _) = self.connect(crate::base::lease::DEFAULT_LEASE, None).await?;
         let node = connection.run(async |client| client.get_data(path).await).await;
         drop(connection.end_session().await);
         Ok(node.ok().map(|(data, _)| data))

@@ -35,8 +35,8 @@ pub(super) struct ZooKeeperSession {
 }
 
 impl ZooKeeperSession {
-    pub(super) async fn open(ensemble: Arc<ZooKeeperEnsemble>) -> Result<Arc<Self>, StepError> {
-        let (connection, identity) = ensemble.connect(None).await?;
+    pub(super) async fn open(ensemble: Arc<ZooKeeperEnsemble>, timeout: Duration) -> Result<Arc<Self>, StepError> {
+        let (connection, identity) = ensemble.connect(timeout, None).await?;
         let closed = Arc::clone(&connection.closed);
         let tree = connection
             .run(async |client| NodeTree::open(&client, &ensemble, closed).await)
@@ -85,7 +85,11 @@ impl ZooKeeperSession {
                 _ if self.proof().is_gone() => return Err(StepError::not_sent("the session has expired")),
                 _ => {}
             }
-            let (connection, _) = (self.ensemble.connect(Some(&self.identity)).boxed().await)
+            let (connection, _) = (self
+                .ensemble
+                .connect(self.proof().timeout, Some(&self.identity))
+                .boxed()
+                .await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
             self.tree.mirrors.move_to(Arc::clone(&connection.closed));
@@ -111,6 +115,14 @@ impl NameAccess for ZooKeeperSession {
         self.run(async move |client| self.tree.inspect(&client, name).await)
             .map_err(|error| StepError::none(error.cause))
             .boxed()
+    }
+
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        Box::pin(async move { Ok(self.commit(&NameChange::reads(names, may_lag)).await?.snapshots) })
+    }
+
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        self.watch(seen, Vec::new())
     }
 
     fn list<'a>(&'a self, prefix: &'a str, _: Cursor) -> SessionFuture<'a, Page> {

@@ -83,7 +83,7 @@ impl QueueState {
             let pause = yield_left.map_or(pause, |left| pause.min(Duration::from_millis(left + 1)));
             self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
         } else if let (Some(_), Some(channel)) = (seen, self.wanted_channel()) {
-            let until = now.plus(recheck_after(settings, self.target.spec, busy, channel.is_live()));
+            let until = now.plus(recheck_after(settings, &self.target, busy, channel.is_live()));
             self.dispatcher.pause = Some(DispatcherPause { until, seen });
         }
     }

@@ -125,7 +125,7 @@ impl Subject {
     }
 
     pub(super) async fn open(&self) -> Arc<dyn Session> {
-        self.driver().open().await.unwrap()
+        self.driver().open(HOUR).await.unwrap()
     }
 
     /// Holds back the next commit that contains `text`.

@@ -1,0 +1,221 @@
+//! The sessions of one keeper. Each is opened at its first use, and closed when it has been idle.
+//!
+//! Whatever depends on a session has a [`SessionUse`]. A use begins under the lock of the pool, and an idle session
+//! leaves the pool under the same lock. So no caller gets a session that is about to close.
+
+use std::mem::take;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::{OnceCell, SetOnce};
+
+use super::SessionEngine;
+use super::store::{NameAccess, Session};
+use crate::base::clock::{AtomicMoment, Clock, Moment};
+use crate::base::{lock, task};
+use crate::engine::StepError;
+
+/// How long a session stays open without a use.
+const SESSION_IDLE_TIME: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct SessionPool {
+    /// The oldest is first.
+    slots: Vec<Arc<SessionSlot>>,
+    /// Whether the last attempt to open a session failed.
+    is_failing: bool,
+}
+
+/// A session that is open, or is being opened.
+#[derive(Debug)]
+pub(super) struct SessionSlot {
+    /// The timeout that was asked for.
+    timeout: Duration,
+    opened: SetOnce<Result<Arc<dyn Session>, StepError>>,
+    /// Is set after the attempt to store the process record.
+    has_record: OnceCell<()>,
+    users: Mutex<Weak<SlotUsers>>,
+    /// When the last use ended.
+    idle_since: AtomicMoment,
+}
+
+/// Exists for as long as a slot is in use.
+#[derive(Debug)]
+struct SlotUsers {
+    slot: Arc<SessionSlot>,
+    clock: Arc<dyn Clock>,
+}
+
+/// Keeps a session from being closed as idle.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionUse {
+    pub(super) session: Arc<dyn Session>,
+    users: Arc<SlotUsers>,
+}
+
+/// A connection for calls that store nothing, with its session if the store needs one.
+pub(super) struct AccessUse {
+    pub(super) names: Arc<dyn NameAccess>,
+    _session: Option<SessionUse>,
+}
+
+impl SessionSlot {
+    fn session(&self) -> Option<&Arc<dyn Session>> {
+        self.opened.get()?.as_ref().ok()
+    }
+
+    /// The shortest time until the session has been idle for long enough.
+    pub(super) fn closes_in(&self, now: Moment) -> Duration {
+        match lock(&self.users).strong_count() {
+            0 => self.idle_since.get().plus(SESSION_IDLE_TIME).since(now),
+            _ => SESSION_IDLE_TIME,
+        }
+    }
+}
+
+impl SlotUsers {
+    /// Waits for the session. Callers that wait for the same attempt share its result.
+    async fn opened(self: Arc<Self>) -> Result<SessionUse, StepError> {
+        let session = self.slot.opened.wait().await.clone()?;
+        Ok(SessionUse { session, users: self })
+    }
+}
+
+impl Drop for SlotUsers {
+    fn drop(&mut self) {
+        self.slot.idle_since.raise(Moment::of(&*self.clock));
+    }
+}
+
+impl Deref for SessionUse {
+    type Target = dyn Session;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.session
+    }
+}
+
+impl Deref for AccessUse {
+    type Target = dyn NameAccess;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.names
+    }
+}
+
+impl SessionEngine {
+    /// Returns a session for storing something, and opens it if necessary.
+    pub(crate) async fn session(&self) -> Result<SessionUse, StepError> {
+        let session = self.any_session().await?;
+        let has_record = &session.users.slot.has_record;
+        has_record.get_or_init(|| self.record_process(&*session)).await;
+        Ok(session)
+    }
+
+    /// Returns the oldest session, or opens one. So a read follows a watch in the same session, and is no older.
+    pub(super) async fn any_session(&self) -> Result<SessionUse, StepError> {
+        self.use_slot()?.opened().await
+    }
+
+    /// Connects for calls that store nothing. It opens a session only if the store has no connections without one.
+    pub(super) async fn access(&self) -> Result<AccessUse, StepError> {
+        if !self.closed.initialized()
+            && let Some(names) = self.ensemble.without_session().await?
+        {
+            return Ok(AccessUse { names, _session: None });
+        }
+        let used = self.any_session().await?;
+        Ok(AccessUse {
+            names: Arc::clone(&used.session) as _,
+            _session: Some(used),
+        })
+    }
+
+    /// The sessions that are open now, for clean-up that is not worth opening one or keeping one open.
+    pub(super) fn open_sessions(&self) -> Vec<Arc<dyn Session>> {
+        let pool = lock(&self.pool);
+        let open = pool.slots.iter().filter_map(|slot| slot.session());
+        open.filter(|session| self.is_alive(&***session)).cloned().collect()
+    }
+
+    /// Whether a session has yet to be opened, on servers that are not known to fail at that.
+    pub(super) fn expects_opening(&self) -> bool {
+        let pool = lock(&self.pool);
+        !pool.is_failing && !pool.slots.iter().any(|slot| slot.has_record.initialized())
+    }
+
+    fn use_slot(&self) -> Result<Arc<SlotUsers>, StepError> {
+        let pool = &mut *lock(&self.pool);
+        if self.closed.initialized() {
+            return Err(StepError::not_sent("the keeper is closed"));
+        }
+        (pool.slots).retain(|slot| slot.session().is_none_or(|session| self.is_alive(&**session)));
+        let found = pool.slots.first().cloned();
+        let slot = found.unwrap_or_else(|| self.add_slot(pool, self.config.session_timeout));
+        let mut known = lock(&slot.users);
+        Ok(known.upgrade().unwrap_or_else(|| {
+            let (slot, clock) = (Arc::clone(&slot), Arc::clone(&self.clock));
+            let users = Arc::new(SlotUsers { slot, clock });
+            *known = Arc::downgrade(&users);
+            users
+        }))
+    }
+
+    fn add_slot(&self, pool: &mut SessionPool, timeout: Duration) -> Arc<SessionSlot> {
+        let slot = Arc::new(SessionSlot {
+            timeout,
+            opened: SetOnce::new(),
+            has_record: OnceCell::new(),
+            users: Mutex::default(),
+            idle_since: AtomicMoment::new(self.now()),
+        });
+        pool.slots.push(Arc::clone(&slot));
+        task::spawn(&self.runtime, self.shared().run_slot(Arc::clone(&slot)));
+        slot
+    }
+
+    /// Opens a session, and looks after it until it has ended.
+    async fn run_slot(self: Arc<Self>, slot: Arc<SessionSlot>) {
+        let opened = Arc::clone(&self.ensemble).open(slot.timeout).await;
+        lock(&self.pool).is_failing = opened.is_err();
+        match opened {
+            Ok(session) => {
+                self.note_reply();
+                drop(slot.opened.set(Ok(Arc::clone(&session))));
+                self.maintain(&slot, &*session).await;
+            }
+            Err(error) => {
+                self.retire_if(&slot, || true);
+                // Whatever became of the session, the step that needs it was not sent.
+                drop(slot.opened.set(Err(StepError::none(error.cause))));
+            }
+        }
+    }
+
+    /// Takes a session out of the pool if `is_due`, and returns that. No use begins in between.
+    pub(super) fn retire_if(&self, slot: &SessionSlot, is_due: impl FnOnce() -> bool) -> bool {
+        let mut pool = lock(&self.pool);
+        let is_due = is_due();
+        pool.slots.retain(|other| !(is_due && std::ptr::eq(&**other, slot)));
+        is_due
+    }
+
+    /// Ends all sessions, and makes every later step fail. Without a reply, a session expires after its timeout.
+    pub(super) async fn end_sessions(&self) {
+        let end = || async {
+            self.sweep_before_exit().await;
+            let _ = self.closed.set(());
+            let slots = take(&mut lock(&self.pool).slots);
+            join_all(slots.into_iter().map(close_slot)).await;
+        };
+        self.ended.get_or_init(end).await;
+    }
+}
+
+async fn close_slot(slot: Arc<SessionSlot>) {
+    if let Ok(session) = slot.opened.wait().await {
+        drop(session.close().await);
+    }
+}

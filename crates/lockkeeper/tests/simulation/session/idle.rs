@@ -1,0 +1,140 @@
+//! A session exists only while something depends on it, and costs little more than its heartbeats.
+
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{HoldState, Keeper};
+use tokio::time::sleep;
+
+use super::site::Process;
+use super::*;
+use crate::fixture::{ROUND_TRIP, locking, ms, secs, spawn, timed};
+
+/// A process that has sent nothing.
+fn fresh(site: &Site) -> Process {
+    let link = site.network.link();
+    let keeper = site.model.keeper(&link, Keeper::builder());
+    Process { keeper, link }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn reading_writes_nothing_and_needs_no_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (writer, leader, reader) = (site.process().await, site.process().await, fresh(&site));
+    writer
+        .semaphore("expired")
+        .try_set_permits_for(3, secs(1))
+        .await
+        .unwrap();
+    writer.latch("latch").try_set_count(2).await.unwrap();
+    writer.close().await;
+    sleep(secs(2)).await;
+    assert_eq!(reader.inspect("expired").await.unwrap().kind, None);
+    assert_eq!(reader.semaphore("expired").available_permits().await, Ok(0));
+    assert_eq!(reader.latch("latch").count().await, Ok(2));
+    let mut observer = reader.election("leader").observe();
+    assert!(observer.changed().await.unwrap().is_none());
+    let campaign = async {
+        sleep(secs(15)).await;
+        leader.election("leader").campaign().await.unwrap()
+    };
+    let ((seen, took), _leadership) = tokio::join!(timed(observer.changed()), campaign);
+    assert!(seen.unwrap().is_some() && took < ms(15_050), "{took:?}");
+    reader.close().await;
+    assert_eq!(
+        reader.link.count(&Matcher::kinds([CallKind::Commit, CallKind::Remove])),
+        0
+    );
+    assert_eq!(
+        reader.link.count(&Matcher::kind(CallKind::Open)),
+        usize::from(flavour == ZooKeeper)
+    );
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_first_try_waits_for_its_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = fresh(&site);
+    process.link.set_latency(ms(900));
+    process.mutex("a").try_lock().await.unwrap();
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_idle_keeper_closes_its_session_and_sends_nothing(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = fresh(&site);
+    drop(process.job_lock("job").at_least(secs(60)).try_start().await.unwrap());
+    process
+        .semaphore("permits")
+        .try_set_permits_for(1, secs(90))
+        .await
+        .unwrap();
+    sleep(secs(9)).await;
+    assert!(site.model.session_time_left(&process.link).is_some());
+    sleep(secs(2)).await;
+    assert_eq!(site.model.session_time_left(&process.link), None);
+    site.network.clear_log();
+    sleep(secs(600)).await;
+    assert_eq!(site.network.trace(), [""; 0]);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_caller_never_gets_a_session_that_is_closing(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let mutex = fresh(&site).mutex("a");
+    for idle_ms in 9_995..10_010 {
+        let guard = mutex.try_lock().await.unwrap();
+        sleep(secs(25)).await;
+        assert_eq!(guard.state(), HoldState::Held);
+        guard.unlock().await.unwrap();
+        sleep(ms(idle_ms)).await;
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [holder, locker, runner, searcher, latched] = site.processes().await;
+    let _held = holder.multi_mutex(["a", "b"]).lock().await.unwrap();
+    locker.latch("latch").try_set_count(1).await.unwrap();
+    let (job, any, latch) = (
+        runner.job_lock("a").wait(secs(900)),
+        searcher.any_mutex(["a", "b"]),
+        latched.latch("latch"),
+    );
+    locking(&locker.mutex("a"));
+    spawn(async move { drop(job.try_start().await) });
+    spawn(async move { drop(any.lock().await) });
+    spawn(async move { drop(latch.wait().await) });
+    sleep(secs(35)).await;
+    site.network.clear_log();
+    sleep(secs(600)).await;
+    let others = Matcher::any().when(|call| !matches!(call.kind, CallKind::Heartbeat | CallKind::Entries));
+    assert_eq!(holder.link.count(&others), 0);
+    // A waiter reads and watches each of its names again twice a minute.
+    let counts = [locker, runner, searcher, latched].map(|waiter| waiter.link.count(&others));
+    assert!(counts.iter().all(|count| *count <= 80), "{counts:?}");
+    assert_eq!(site.network.count(&Matcher::kind(CallKind::Close)), 0);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(flavour: Flavour) {
+    for exits in [true, false] {
+        let site = Site::on(flavour);
+        for run in 0..40 {
+            let process = fresh(&site);
+            let job = process.job_lock(format!("old:job{run}")).at_least(secs(30));
+            job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+            process
+                .semaphore(format!("old:permits{run}"))
+                .try_set_permits_for(1, secs(30))
+                .await
+                .unwrap();
+            if exits {
+                let (_, took) = timed(process.close()).await;
+                assert!(took <= ROUND_TRIP * 10, "{took:?}");
+            }
+            sleep(secs(60)).await;
+        }
+        let left = site.model.names();
+        assert!(left.len() <= 2, "{left:?}");
+    }
+}

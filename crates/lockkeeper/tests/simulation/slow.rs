@@ -1,0 +1,79 @@
+//! A server that needs longer than the response limit for each request, but less than a tenth of the lease.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, RedisModel, SessionModel, seed};
+use lockkeeper::{HoldState, Keeper};
+use tokio::time::{sleep, timeout};
+
+use crate::fixture::{locking, ms, secs, timed};
+
+const DELAY: Duration = ms(2_650);
+
+#[derive(Clone, Copy, Debug)]
+enum SlowStore {
+    Redis,
+    Quorum,
+    Session(Flavour),
+}
+
+fn stores() -> impl Iterator<Item = SlowStore> {
+    [SlowStore::Redis, SlowStore::Quorum]
+        .into_iter()
+        .chain(Flavour::ALL.map(SlowStore::Session))
+}
+
+fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2] {
+    let links = [network.link(), network.link()];
+    let model = match store {
+        SlowStore::Redis => RedisModel::new(network),
+        SlowStore::Quorum => RedisModel::quorum(network, 3),
+        SlowStore::Session(flavour) => {
+            let model = SessionModel::new(network, flavour);
+            return links.map(|link| (model.keeper(&link, Keeper::builder()), link));
+        }
+    };
+    links.map(|link| {
+        (
+            model.keeper_with(&link, Keeper::builder(), ModelOptions::default()),
+            link,
+        )
+    })
+}
+
+#[test(paused, model = stores())]
+async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
+    for delays_requests in [true, false] {
+        let (_seeded, network) = (seed(1), Network::new());
+        let [(holder, _), (other, _)] = keepers(&network, store);
+        let guard = holder.mutex("a").lock().await.unwrap();
+        let faults = network.on(Matcher::any());
+        let _slow = if delays_requests {
+            faults.delay_requests(DELAY)
+        } else {
+            faults.delay_replies(DELAY)
+        };
+        let free = timed(other.mutex("b").lock()).await.0.unwrap();
+        let waiter = locking(&other.mutex("a"));
+        sleep(secs(120)).await;
+        assert_eq!([guard.state(), free.state()], [HoldState::Held, HoldState::Held]);
+        guard.unlock().await.unwrap();
+        let (next, _) = timeout(secs(20), waiter).await.unwrap().unwrap().unwrap();
+        sleep(secs(60)).await;
+        assert_eq!(next.state(), HoldState::Held);
+    }
+}
+
+#[test(paused, model = stores())]
+async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
+    for cancelled_after in (500..10_000).step_by(500).map(ms) {
+        let (_seeded, network) = (seed(1), Network::new());
+        let [(caller, link), (other, _)] = keepers(&network, store);
+        let slow = link.on(Matcher::any()).delay_requests(DELAY);
+        drop(timeout(cancelled_after, caller.mutex("a").lock()).await);
+        // The release overtakes the requests that are on their way.
+        slow.remove();
+        sleep(secs(6)).await;
+        other.mutex("a").try_lock().await.unwrap();
+    }
+}
