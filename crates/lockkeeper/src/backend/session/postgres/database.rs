@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::future::{ok, try_join_all};
+use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, oneshot};
@@ -240,6 +241,12 @@ pub(super) fn successor(name: &str) -> String {
     format!("{name} ")
 }
 
+/// No keeper may have been around to delete the entries of an expired session.
+fn without_overdue(mut snapshot: Snapshot) -> Snapshot {
+    snapshot.entries.retain(|entry| !is_overdue(entry));
+    snapshot
+}
+
 impl NameAccess for PostgresDatabase {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
@@ -257,15 +264,21 @@ impl NameAccess for PostgresDatabase {
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        Box::pin(async move {
-            let mut snapshot = match self.recently_listed(name) {
-                Some(snapshot) => snapshot,
-                None => self.read(name).await?,
-            };
-            // No keeper may have been around to delete them.
-            snapshot.entries.retain(|entry| !is_overdue(entry));
-            Ok(snapshot)
-        })
+        let read = self
+            .recently_listed(name)
+            .map_or_else(|| self.read(name), |listed| ok(listed).boxed());
+        read.map_ok(without_overdue).boxed()
+    }
+
+    fn look<'a>(&'a self, names: &'a [Name], _may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        try_join_all(names.iter().map(|name| self.read(name).map_ok(without_overdue))).boxed()
+    }
+
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        if self.is_copying.load(Ordering::Relaxed) {
+            return sleep(COPY_INTERVAL).map(|()| Ok(WatchEvent::Changed)).boxed();
+        }
+        self.watch(seen, Vec::new())
     }
 
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {

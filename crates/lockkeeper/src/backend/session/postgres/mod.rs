@@ -24,6 +24,7 @@ mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -55,12 +56,8 @@ impl PostgresServers {
 }
 
 impl Ensemble for PostgresServers {
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
-        let opening = PostgresSession::open(
-            Arc::clone(&self.database),
-            Arc::clone(&self.clock),
-            self.database.pool.search.config.session.session_timeout,
-        );
+    fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        let opening = PostgresSession::open(Arc::clone(&self.database), Arc::clone(&self.clock), timeout);
         Box::pin(async { Ok(Arc::new(opening.await?) as _) })
     }
 

@@ -243,6 +243,14 @@ impl NameAccess for PostgresSession {
         self.database.inspect(name)
     }
 
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+        self.database.look(names, may_lag)
+    }
+
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        self.watch(seen, Vec::new())
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
         self.database.list(prefix, cursor)
     }

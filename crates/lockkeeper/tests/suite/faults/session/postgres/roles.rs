@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use lockkeeper::{Error, Keeper, MutexGuard};
 use lockkeeper_testkit::{PostgresBuilder, PostgresServer, SqlClient, wait_until};
 
-use super::{PATIENCE, mutex, quiet, try_connect};
+use super::{PATIENCE, mutex, try_connect};
 
 pub(super) const SUPERUSER: &str = "postgres";
 /// Owns the database.
@@ -43,7 +43,7 @@ impl Database {
     }
 
     pub(super) async fn keeper(&self, role: &str) -> Keeper {
-        quiet(&self.url(role)).await
+        try_connect(&self.url(role)).await.unwrap()
     }
 
     pub(super) async fn sql_as(&self, role: &str, statements: &str) -> Vec<String> {
