@@ -19,8 +19,13 @@ WITH space AS (
     UNION SELECT coalesce((SELECT relowner FROM pg_class WHERE oid = tgconstrrelid), (SELECT proowner FROM pg_proc WHERE oid = tgfoid))
     FROM pg_trigger WHERE tgrelid = ANY (ARRAY(SELECT oid FROM relation))
 ), power AS (
-    -- Superusers have rank 3, other administrators 2, and roles that may read or watch beyond their grants 1.
-    SELECT oid, CASE WHEN rolsuper THEN 3 WHEN rolcreaterole OR rolname ~ '^pg_.*_server_' THEN 2 ELSE 1 END AS rank
+    -- The roles with rights beyond their grants. Those of the lowest rank only monitor or maintain the server.
+    SELECT oid, CASE
+        WHEN rolsuper THEN 4
+        WHEN rolcreaterole OR rolname ~ '^pg_.*_server_' THEN 3
+        WHEN rolbypassrls OR rolreplication OR rolname ~ '^pg_.*_all_data$' THEN 2
+        ELSE 1
+    END AS rank
     FROM pg_roles WHERE rolsuper OR rolcreaterole OR rolbypassrls OR rolreplication
         OR (rolname ~ '^pg_' AND rolname <> 'pg_database_owner')
 ), caller AS (
@@ -33,7 +38,7 @@ WITH space AS (
         FROM author WHERE role <> 0
     ) resolved
     WHERE caller.rank > 0 AND NOT pg_has_role(role, session_user, 'MEMBER')
-        AND NOT EXISTS (SELECT FROM power WHERE rank >= greatest(caller.rank, 2) AND pg_has_role(role, oid, 'MEMBER'))
+        AND NOT EXISTS (SELECT FROM power WHERE rank >= greatest(caller.rank, 3) AND pg_has_role(role, oid, 'MEMBER'))
 )
 SELECT ARRAY(SELECT substr(proname, 9)::integer FROM routine WHERE proname ~ '^version_[0-9]{1,4}$' ORDER BY 1) AS versions,
     EXISTS (SELECT FROM space) AS has_schema,
@@ -41,8 +46,8 @@ SELECT ARRAY(SELECT substr(proname, 9)::integer FROM routine WHERE proname ~ '^v
     CASE WHEN 0 IN (TABLE author) THEN
         'every role may add code to the schema {name}; revoke CREATE, TRIGGER and REFERENCES there from PUBLIC'
     WHEN rank > 1 THEN
-        'the role ' || quote_ident(name) || ' can change the code in the schema {name}, which would run with your rights '
-        || 'as an administrator; connect as that role, or as the application'
+        'the role ' || quote_ident(name) || ' can change the code in the schema {name}, which would run with your special '
+        || 'rights, such as those of a superuser or of pg_read_all_data; connect as that role, or as one without them'
     END AS distrust,
     name IS NOT NULL AS is_privileged,
     EXISTS (

@@ -5,12 +5,27 @@ CREATE TABLE lockkeeper.fence (
     used_at timestamptz NOT NULL DEFAULT statement_timestamp()
 ) WITH (fillfactor = 80);
 
--- The highest token that was pruned. Unlike a row, a sequence is also current for a transaction with an old snapshot.
+-- The highest token that was pruned, twice. Only a sequence is current for a transaction with an old snapshot, and only
+-- a row reaches a logical subscriber.
 CREATE SEQUENCE lockkeeper.fence_floor;
+CREATE TABLE lockkeeper.fence_pruned (token bigint PRIMARY KEY);
 
 -- Whether a token is a time in microseconds. Only such tokens can be compared between names and between servers.
 CREATE FUNCTION lockkeeper.follows_clock(token bigint) RETURNS boolean LANGUAGE sql IMMUTABLE
 RETURN token >= 1500000000000000;
+
+-- Whether a pruned row may have had a higher token. That cannot be if the token's entry still holds the name, and
+-- can have had no local hand-off.
+CREATE FUNCTION lockkeeper.is_pruned(name text, token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT lockkeeper.follows_clock($2) OR $2 >= ALL (
+        SELECT last_value FROM lockkeeper.fence_floor UNION ALL SELECT p.token FROM lockkeeper.fence_pruned p
+    ) THEN
+        RETURN false;
+    END IF;
+    RETURN lockkeeper.is_isolated()
+        OR NOT EXISTS (SELECT FROM lockkeeper.exclusive_holder($1) e WHERE e.token = $2 AND e.role <> 'mutex');
+END $$;
 
 -- Fails with SQLSTATE LK001 if a transaction with a higher token has committed. Otherwise the name's row stays locked
 -- until this transaction ends, and the server ends the connection if it is idle for `idle_limit_ms` before that.
@@ -30,9 +45,9 @@ BEGIN
     INSERT INTO lockkeeper.fence AS stored VALUES (name, token)
     ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at
     WHERE stored.token <= excluded.token
+        AND (lockkeeper.follows_clock(stored.token) OR NOT lockkeeper.is_pruned(name, token))
     -- A row without `xmax` is new, and may replace a pruned one.
-    RETURNING stored.xmax <> 0 OR NOT lockkeeper.follows_clock(token)
-        OR token >= (SELECT last_value FROM lockkeeper.fence_floor) INTO is_current;
+    RETURNING stored.xmax <> 0 OR NOT lockkeeper.is_pruned(name, token) INTO is_current;
     IF is_current IS NOT TRUE THEN
         RAISE 'the token % for "%" is stale: a later holder has written, or the token was pruned', token, name
             USING ERRCODE = 'LK001';
@@ -42,7 +57,7 @@ END $$;
 REVOKE ALL ON FUNCTION lockkeeper.fence FROM PUBLIC;
 
 -- Deletes up to `max_rows` rows that no transaction has used for the given time, and returns their number. From then on,
--- a name without a row refuses the tokens below the highest deleted one. So no stale token ever passes.
+-- a name without a row refuses the tokens below the highest deleted one.
 CREATE FUNCTION lockkeeper.prune_fence(unused_for interval, max_rows integer DEFAULT 100000) RETURNS bigint
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -64,5 +79,7 @@ BEGIN
     )
     SELECT count(*), max(token) INTO pruned, highest FROM deleted;
     PERFORM setval('lockkeeper.fence_floor', greatest(last_value, highest)) FROM lockkeeper.fence_floor;
+    DELETE FROM lockkeeper.fence_pruned WHERE token <= highest;
+    INSERT INTO lockkeeper.fence_pruned SELECT highest WHERE pruned > 0;
     RETURN pruned;
 END $$;

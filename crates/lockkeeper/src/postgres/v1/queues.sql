@@ -75,7 +75,8 @@ BEGIN
 END $$;
 
 -- The entries of a semaphore, where the permits before the owners' first are only counted. Those that the reader may have
--- to expire are still listed: all of an overdue session, and one each of the sessions that end first and last.
+-- to expire are still listed: all of an overdue session, one of the session that ends first, and one of each that a
+-- step back of the clock has prolonged.
 CREATE FUNCTION lockkeeper.count_permits(
     wanted text, reader bigint, owners text[], OUT entries lockkeeper.entry[], OUT older bigint
 ) LANGUAGE plpgsql STABLE AS $$
@@ -85,15 +86,15 @@ DECLARE
     );
 BEGIN
     WITH holder AS MATERIALIZED (
-        SELECT session, array_agg(ctid) AS places,
-            coalesce((SELECT expires_at FROM lockkeeper.session s WHERE s.id = e.session), 'epoch') AS expires_at
-        FROM lockkeeper.entry e WHERE name = wanted AND is_shared AND position < first_own AND role = 'permit'
-        GROUP BY session
+        SELECT session, places, coalesce(s.expires_at, 'epoch') AS expires_at, s.timeout FROM (
+            SELECT session, array_agg(ctid) AS places FROM lockkeeper.entry
+            WHERE name = wanted AND is_shared AND position < first_own AND role = 'permit' GROUP BY session
+        ) e LEFT JOIN LATERAL (SELECT * FROM lockkeeper.session WHERE id = e.session OFFSET 0) s ON true
     )
     SELECT coalesce(sum(cardinality(places)), 0), ARRAY(SELECT e FROM lockkeeper.entry e WHERE ctid = ANY (ARRAY(
         SELECT unnest(places) FROM holder WHERE expires_at <= statement_timestamp()
         UNION ALL (SELECT places[1] FROM holder WHERE session <> reader ORDER BY expires_at LIMIT 1)
-        UNION ALL (SELECT places[1] FROM holder WHERE session <> reader ORDER BY expires_at DESC LIMIT 1)
+        UNION ALL SELECT places[1] FROM holder WHERE expires_at > clock_timestamp() + timeout
     ))) INTO older, entries FROM holder;
     older := older - cardinality(entries);
     entries := entries || ARRAY(

@@ -105,6 +105,7 @@ BEGIN
         result.needs_flush := true;
         result.reply := to_json(ARRAY(SELECT * FROM lockkeeper.missing(request->'entries')));
     WHEN 'open' THEN
+        LOCK lockkeeper.counter IN ROW EXCLUSIVE MODE;
         -- Each new process has new lanes. These four slots keep all but four of them from waiting for the standby.
         BEGIN
             PERFORM lockkeeper.lock_slot(-1 - (me % 4)::integer);
@@ -261,8 +262,7 @@ END $$;
 CREATE FUNCTION lockkeeper.finish(lane bigint, me bigint, result lockkeeper.outcome) RETURNS json
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan
--- The client takes a lock timeout as proof that nothing was committed.
-SET lock_timeout = 0 AS $$
+SET lock_timeout = '1500ms' AS $$
 DECLARE
     ignored text;
 BEGIN

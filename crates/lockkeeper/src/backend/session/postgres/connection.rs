@@ -1,6 +1,7 @@
 //! One connection. Its calls have no time limit of their own.
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
@@ -9,7 +10,7 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 use tokio_postgres::binary_copy::{BinaryCopyOutRow, BinaryCopyOutStream};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
@@ -53,11 +54,12 @@ pub(super) struct PostgresConnection {
     pub(super) started: u64,
     /// Whether the server has warned that a commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
-    driver: DriverTask,
+    is_pgpool: OnceCell<bool>,
+    driver: SocketTask,
 }
 
 /// Dropping it closes the socket, even during a request. Between requests, the driver first sends `Terminate`.
-struct DriverTask {
+struct SocketTask {
     _stop: oneshot::Sender<()>,
     ended: Shared<oneshot::Receiver<()>>,
 }
@@ -136,6 +138,7 @@ impl PostgresConnection {
             server,
             address,
             started: 0,
+            is_pgpool: OnceCell::new(),
             is_unconfirmed,
             driver,
         })
@@ -220,11 +223,24 @@ impl PostgresConnection {
         serde_json::from_str(value.unwrap_or_default()).map_err(malformed_reply)
     }
 
+    /// Whether the server is Pgpool-II. Any other logs an error, so it is asked once, and only if it may be a proxy.
+    pub(super) async fn is_pgpool(&self) -> Result<bool, StepError> {
+        let ask = async {
+            let reached: (Option<IpAddr>, Option<u16>) = self
+                .query("SELECT json_build_array(host(inet_server_addr()), inet_server_port())")
+                .await?;
+            let socket = self.address.as_ref().map(|address| address.socket);
+            let is_direct = reached == socket.map(|socket| (socket.ip(), socket.port())).unzip();
+            Ok(!is_direct && self.execute("SHOW pool_version").await.is_ok())
+        };
+        self.is_pgpool.get_or_try_init(|| ask).await.copied()
+    }
+
     /// Reads columns of a table in the schema. Behind a pooler it needs an open transaction.
     pub(super) async fn copy(&self, table: &str, columns: &[(&str, Type)]) -> Result<Vec<BinaryCopyOutRow>, StepError> {
         let (names, types): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
         let (schema, names) = (&self.config.quoted_schema, names.join(", "));
-        let statement = format!("{ON_PRIMARY} COPY {schema}.{table} ({names}) TO STDOUT (FORMAT binary)");
+        let statement = format!("COPY {schema}.{table} ({names}) TO STDOUT (FORMAT binary)");
         let stream = self.checked(self.client.copy_out(&statement).await)?;
         self.checked(BinaryCopyOutStream::new(stream, &types).try_collect().await)
     }
@@ -245,7 +261,7 @@ fn start<S: Duplex + 'static, T: TlsConnect<S, Stream: Send + 'static, Future: S
     stream: S,
     tls: T,
     receive: impl Fn(AsyncMessage) + Send + 'static,
-) -> BoxFuture<'static, Result<(Client, DriverTask), tokio_postgres::Error>> {
+) -> BoxFuture<'static, Result<(Client, SocketTask), tokio_postgres::Error>> {
     Box::pin(async move {
         let (client, mut connection) = driver.connect_raw(stream, tls).await?;
         let (sender, mut dropped) = oneshot::channel();
@@ -259,7 +275,7 @@ fn start<S: Duplex + 'static, T: TlsConnect<S, Stream: Send + 'static, Future: S
             dropped.poll_unpin(context).map(drop)
         });
         let ended = task::run_on(&Handle::current(), drive).shared();
-        Ok((client, DriverTask { _stop: sender, ended }))
+        Ok((client, SocketTask { _stop: sender, ended }))
     })
 }
 

@@ -15,7 +15,8 @@ use super::error::malformed_reply;
 use super::rows::{EntryRow, SnapshotRow};
 use super::schema::SchemaFacts;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
 
 /// What lies under each escaped name, at one instant. It has no revisions.
 pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
@@ -44,6 +45,12 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     let mut names = TableCopy::new();
     if SchemaFacts::read(connection).await?.versions.is_empty() {
         return Ok(names);
+    }
+    // The driver sends COPY as a prepared statement, which crashes the serving process of Pgpool-II 4.3.
+    if connection.is_pgpool().await? {
+        let advice = "this role cannot read the locks through Pgpool-II; use the primary's own address";
+        let detail = format!("{}: {advice}, or the application's role", connection.server);
+        return Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)));
     }
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     // With row security off, a policy that could hide a holder is an error.

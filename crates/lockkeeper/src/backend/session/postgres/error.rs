@@ -86,7 +86,7 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
             "a keeper uses one to four connections; raise the limit, or use a pooler",
         )),
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
-        "55P03" => none(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
+        "55P03" => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
         // The next connection looks for the schema again.
         "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),

@@ -66,9 +66,9 @@ pub(super) struct PooledConnection {
 }
 
 /// Counts a connection as in use.
-pub(super) struct PoolCheckout<'a>(&'a ConnectionPool);
+pub(super) struct ConnectionInUse<'a>(&'a ConnectionPool);
 
-impl Drop for PoolCheckout<'_> {
+impl Drop for ConnectionInUse<'_> {
     fn drop(&mut self) {
         lock(&self.0.state).in_use -= 1;
         self.0.changed.notify_waiters();
@@ -106,14 +106,14 @@ impl ConnectionPool {
     pub(super) async fn take(
         self: &Arc<Self>,
         is_heartbeat: bool,
-    ) -> Result<(PooledConnection, PoolCheckout<'_>), StepError> {
+    ) -> Result<(PooledConnection, ConnectionInUse<'_>), StepError> {
         let (asked, config) = (Instant::now(), &self.search.config.session);
         let waiting = async {
             let _turn = self.turn.lock().await;
             loop {
                 let changed = pin!(self.changed.notified());
                 if let Some(result) = self.try_take(asked, is_heartbeat) {
-                    return result.map(|connection| (connection, PoolCheckout(self)));
+                    return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
                 drop(timeout(WAIT_BUDGET, changed).await);
             }
@@ -210,7 +210,7 @@ impl ConnectionPool {
     }
 
     /// Returns the connection that receives notifications, unless it stays in use for a while or has closed.
-    pub(super) async fn take_listener(&self) -> Option<(PooledConnection, PoolCheckout<'_>)> {
+    pub(super) async fn take_listener(&self) -> Option<(PooledConnection, ConnectionInUse<'_>)> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
         if !lock(&self.state).idle.contains_key(&LISTENER) {
@@ -219,7 +219,7 @@ impl ConnectionPool {
         let mut state = lock(&self.state);
         let listener = state.idle.remove(&LISTENER)?;
         state.in_use += 1;
-        Some((listener, PoolCheckout(self)))
+        Some((listener, ConnectionInUse(self)))
     }
 
     fn keep(self: &Arc<Self>, state: &mut PoolState, mut connection: PooledConnection) {

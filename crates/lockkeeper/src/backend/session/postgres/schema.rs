@@ -1,8 +1,8 @@
 //! Decides whether a call may run the schema's procedures, and installs them for a call that stores something.
 //!
-//! A procedure runs with the caller's rights, so whoever can change it gains those. That costs an ordinary role nothing
-//! new: a role that may create a schema can already capture its names, through `"$user"` in the search path. A role with
-//! special rights runs only the code of authors who have such rights too.
+//! A procedure runs with the caller's rights, so a role that can change it gains those. An ordinary role loses nothing by
+//! that: a role that may create a schema can already capture its names, through `"$user"` in the search path. A role with
+//! special rights over data or roles runs only the code of administrators, and its own.
 
 use serde::Deserialize;
 

@@ -91,7 +91,7 @@ struct RecordRow {
     is_ephemeral: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 struct ReadRow {
     name: String,
     /// The owner ids for which an excerpt is enough.
@@ -216,7 +216,7 @@ pub(super) struct TransactBatch {
     request: TransactRequest,
     /// How many calls lock each name.
     writers: HashMap<String, usize>,
-    /// For each call, the indices of its reads. Equal reads are sent once.
+    /// For each call, the indices of its reads. Each name is read once, for all of its callers.
     reads: Vec<Vec<usize>>,
     /// The typed procedure that serves all of the calls.
     typed: Option<TypedProcedure>,
@@ -259,12 +259,15 @@ impl TransactBatch {
         append(&mut own.additions, next.additions, call);
         append(&mut own.records, next.records, call);
         let index = |read: ReadRow| {
-            let is_whole = read.owners.is_none();
-            let known = own.reads.iter().position(|known| is_whole && *known == read);
-            known.unwrap_or_else(|| {
+            let Some(index) = own.reads.iter().position(|known| known.name == read.name) else {
                 own.reads.push(read);
-                own.reads.len() - 1
-            })
+                return own.reads.len() - 1;
+            };
+            match (&mut own.reads[index].owners, read.owners) {
+                (Some(known), Some(more)) => known.extend(more),
+                (known, _) => *known = None,
+            }
+            index
         };
         self.reads.push(next.reads.into_iter().map(index).collect());
     }
@@ -306,5 +309,24 @@ impl TransactBatch {
             replies[removal.call].removed += usize::from(removed.contains(&number));
         }
         Ok(replies)
+    }
+}
+
+#[cfg(all(test, repository))]
+mod tests {
+    use super::*;
+    use crate::base::name::Name;
+    use crate::base::owner::Owner;
+
+    /// The snapshot of a semaphore lists all of its waiters.
+    #[test]
+    fn the_callers_of_one_name_share_a_snapshot() {
+        let (mut batch, name) = (TransactBatch::default(), Name::new("pool").unwrap());
+        for owner in ["one", "two"] {
+            let read = NameChange::for_owner(&name, &Owner::from_text(owner));
+            batch.push(TransactRequest::of(Some(1), &[read], || 0));
+        }
+        assert_eq!(batch.reads, [[0], [0]]);
+        assert_eq!(batch.request.reads[0].owners.as_deref().unwrap(), ["one", "two"]);
     }
 }

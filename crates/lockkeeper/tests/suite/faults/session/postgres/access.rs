@@ -218,7 +218,7 @@ async fn a_missing_database_or_role_is_named() {
     assert_refused(
         without("dbname=shop").await,
         Refusal::Other,
-        "\"shop\" does not exist; create it",
+        "\"shop\" does not exist; compare the path",
     );
     assert_refused(
         without("user=clerk").await,

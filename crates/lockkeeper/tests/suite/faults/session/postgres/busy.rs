@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use lockkeeper::{HoldState, Keeper, Lease, MutexGuard};
+use lockkeeper::{HoldState, Keeper, Lease, MutexGuard, Refusal};
 use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, StatementRelay};
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-use super::{PATIENCE, beating, enqueue, lock, quiet, site, try_connect};
+use super::{PATIENCE, assert_refused, beating, enqueue, lock, quiet, site, try_connect};
 use crate::fixture::{soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ async fn every_keeper_behind_a_load_balancer_uses_the_primary(user: &'static str
 }
 
 #[test(stores = [OWNER], long = [SUPERUSER], multi_thread)]
-async fn a_reader_behind_a_load_balancer_sees_a_hold_that_the_standby_lacks(installer: &'static str) {
+async fn looking_behind_a_load_balancer_never_reads_the_standby(installer: &'static str) {
     let database = Database::start().await;
     let holder = database.keeper(installer).await;
     drop(lock(&holder, "b").await);
@@ -67,8 +67,12 @@ async fn a_reader_behind_a_load_balancer_sees_a_hold_that_the_standby_lacks(inst
     standby.upstream().hold();
     let _guard = lock(&holder, "a").await;
     for _ in 0..10 {
-        assert_eq!(look_at(&url_for(READER, balancer.address())).await, HELD);
+        assert_eq!(look_at(&url_for(OWNER, balancer.address())).await, HELD);
     }
+    for seen in look_at(&url_for(READER, balancer.address())).await {
+        assert_refused(seen, Refusal::Unsupported, "the primary's own address");
+    }
+    assert!(!balancer.log().contains("segmentation fault"), "{}", balancer.log());
 }
 
 /// A backend that waits for the standby outlives its client, so a cron job could use up `max_connections`.

@@ -185,3 +185,20 @@ async fn a_contended_lock_lets_an_index_be_built_concurrently() {
     guard.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
 }
+
+/// A backend that waited without a limit would outlive its connection, and each retry would add another.
+#[test(stores = [("entry", "transact"), ("counter", "open")], multi_thread)]
+async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): (&'static str, &'static str)) {
+    let site = site().await;
+    site.postgres()
+        .sql(&lockkeeper::postgres::schema(&site.root).unwrap())
+        .await;
+    let (vacuum, client) = (site.postgres().client().await, site.postgres().client().await);
+    vacuum.sql(&format!("BEGIN; LOCK {}.{table}", site.root)).await;
+    let request = r#"{"ms": 1, "locks": [], "reads": [{"name": "a"}]}"#;
+    let call = format!("CALL {}.perform_v1(NULL, 1, '{step}', '{request}', NULL)", site.root);
+    assert_eq!(
+        soon("the timeout", client.try_sql(&call)).await.unwrap_err().code,
+        "55P03"
+    );
+}

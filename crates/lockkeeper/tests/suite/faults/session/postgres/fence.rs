@@ -160,3 +160,23 @@ async fn pruning_lets_no_stale_token_pass() {
         Err(STALE.to_owned())
     );
 }
+
+#[test(stores, multi_thread)]
+async fn the_floor_outlives_its_sequence_and_spares_the_current_leader() {
+    let site = installed().await;
+    let (client, keeper) = (client(&site).await, super::quiet(&site.url()).await);
+    let (leader, later) = (
+        keeper.election("a").campaign().await.unwrap(),
+        super::lock(&keeper, "b").await,
+    );
+    let (old, new) = (leader.token().get(), later.token());
+    client.sql(&format!("SELECT fence('b', {new})")).await;
+    site.wait_for_rows("SELECT lockkeeper.prune_fence('0')", &["1"]).await;
+    // Logical replication does not carry a sequence. A token of another store does not lift the floor either.
+    client.sql("SELECT setval('fence_floor', 1), fence('b', 5)").await;
+    for stale in [format!("'b', {old}"), format!("'a', {old} - 1")] {
+        let result = attempt(&client, &format!("SELECT fence({stale})")).await;
+        assert_eq!(result, Err(STALE.to_owned()), "a stale token");
+    }
+    assert_eq!(fenced(&client, &site.root, old, "").await, Ok(()));
+}

@@ -134,7 +134,7 @@ async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
 async fn an_administrator_locks_in_no_schema_that_a_lesser_role_can_change() {
     let database = Database::start().await;
     let install = schema(DEFAULT_SCHEMA).unwrap();
-    let manager = format!("CREATE ROLE manager LOGIN CREATEROLE IN ROLE {OWNER}");
+    let manager = format!("CREATE ROLE manager LOGIN CREATEROLE IN ROLE {OWNER}; GRANT {OWNER} TO {READER}");
     database.admin.sql(&manager).await;
     for (first, change) in [
         ("", "CREATE SCHEMA lockkeeper AUTHORIZATION"),
@@ -145,7 +145,7 @@ async fn an_administrator_locks_in_no_schema_that_a_lesser_role_can_change() {
     ] {
         println!("{change} {OWNER}");
         database.admin.sql(&format!("{first} {change} {OWNER}")).await;
-        for role in [SUPERUSER, "manager"] {
+        for role in [SUPERUSER, "manager", READER] {
             assert_refused(database.lock_as(role, "a").await, Refusal::Permission, "");
         }
         database.admin.sql("DROP SCHEMA lockkeeper CASCADE").await;
@@ -244,4 +244,18 @@ async fn advisory_locks_of_another_role_stall_nothing() {
     let waiter = soon("a new keeper's entry", enqueue(&newcomer, "a")).await;
     guard.unlock().await.unwrap();
     drop(soon("the hand-off", waiter).await.unwrap().unwrap());
+}
+
+#[test(stores, multi_thread)]
+async fn a_role_that_may_not_install_cannot_prevent_it() {
+    let database = Database::start().await;
+    let stream = tokio::net::TcpStream::connect(database.server.address()).await.unwrap();
+    let config: tokio_postgres::Config = database.url(READER).parse().unwrap();
+    let (squatter, connection) = config.connect_raw(stream, tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(connection);
+    squatter
+        .batch_execute("SELECT pg_advisory_lock(hashtextextended('lockkeeper: installing lockkeeper', 0))")
+        .await
+        .unwrap();
+    drop(database.lock_as(OWNER, "a").await.unwrap());
 }
