@@ -75,7 +75,12 @@ async fn without_latency_a_request_takes_no_time() {
 async fn a_request_after_its_use_by_is_refused() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client_within(ms(100));
-    client.link.on(acquires("a")).delay_requests(ms(100));
+    client.link.on(acquires("a")).nth(1).delay_requests(ms(100));
+    // A retry has a later use-by.
+    client
+        .link
+        .on(acquires("a").when(|call| call.at >= ms(100)))
+        .black_hole();
     client.link.on(releases("a")).black_hole();
     drop(locking(&client.mutex("a")));
     sleep(secs(1)).await;

@@ -17,7 +17,7 @@ enum SlowStore {
     Session(Flavour),
 }
 
-fn stores() -> impl Iterator<Item = SlowStore> {
+fn models() -> impl Iterator<Item = SlowStore> {
     [SlowStore::Redis, SlowStore::Quorum]
         .into_iter()
         .chain(Flavour::ALL.map(SlowStore::Session))
@@ -41,7 +41,7 @@ fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2] {
     })
 }
 
-#[test(paused, model = stores())]
+#[test(paused, model = models())]
 async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
     for delays_requests in [true, false] {
         let (_seeded, network) = (seed(1), Network::new());
@@ -64,7 +64,7 @@ async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
     }
 }
 
-#[test(paused, model = stores())]
+#[test(paused, model = models())]
 async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
     for cancelled_after in (500..10_000).step_by(500).map(ms) {
         let (_seeded, network) = (seed(1), Network::new());
@@ -74,6 +74,6 @@ async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
         // The release overtakes the requests that are on their way.
         slow.remove();
         sleep(secs(6)).await;
-        other.mutex("a").try_lock().await.unwrap();
+        drop(other.mutex("a").try_lock().await.unwrap());
     }
 }

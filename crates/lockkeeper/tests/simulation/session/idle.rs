@@ -54,7 +54,7 @@ async fn a_first_try_waits_for_its_session(flavour: Flavour) {
     let site = Site::on(flavour);
     let process = fresh(&site);
     process.link.set_latency(ms(900));
-    process.mutex("a").try_lock().await.unwrap();
+    drop(process.mutex("a").try_lock().await.unwrap());
 }
 
 #[test(paused, model = Flavour::ALL)]

@@ -122,9 +122,11 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     }
     earlier.close().await;
 
-    let (later, opened) = (site.process_for(secs(4)).await, site.network.now());
+    let later = site.process().await;
     later.latch("latch").try_set_count(1).await.unwrap();
-    sleep(ms(3_900)).await;
+    // This keeps the session open, so that the sweep is a regular one.
+    let _waiter = site.enqueue(&later, "held").await;
+    sleep(ms(29_900)).await;
     assert!(site.model.record("expired").is_some());
     sleep(ms(400)).await;
     let mut names = site.model.names();
@@ -134,7 +136,5 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
         (site.roles("running"), guard.state()),
         (vec!["cooldown"], HoldState::Held)
     );
-    // The sweep starts one timeout after the session, which is older than the process record.
-    let listing = later.link.calls(&Matcher::kind(CallKind::List))[0].at;
-    assert_eq!(listing + ROUND_TRIP - opened, secs(4));
+    assert_eq!(holder.link.count(&Matcher::kind(CallKind::List)), 0);
 }

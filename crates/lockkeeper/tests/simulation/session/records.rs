@@ -197,9 +197,8 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavou
     assert!(matches!(early, Err(Error::WrongKind { .. })), "{early:?}");
     sleep(ms(10)).await;
     drop(keeper.mutex("reused").try_lock().await.unwrap());
-    assert!(site.model.record("listed").is_some());
     assert_eq!(keeper.scan("listed").unwrap().next().await, Ok(None));
-    assert_eq!(site.model.record("listed"), None);
+    assert!(site.model.record("listed").is_some(), "a listing writes nothing");
 }
 
 /// A deposed primary lacks the receipt, and would have the permits added twice.

@@ -158,5 +158,6 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
     // The record that the entry keeps must not in turn keep the entry.
     assert_eq!(latch.count().await, Ok(0));
     sleep(SESSION_TIMEOUT * 2).await;
-    assert!(site.roles("gate").is_empty() && site.model.record("gate").is_none());
+    assert!(site.roles("gate").is_empty());
+    site.is_without("gate").await;
 }

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockkeeper::Lease;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::checker::{Finding, Violation};
 use super::guard::NAMES;
 use super::scenario::{LEASE, Object, PERMITS};
 use super::state::{Client, World};
-use super::stores::Servers;
+use super::stores::{ANCHOR, Servers};
 
 /// How long the server keeps what no client looks after: a hold, then a place in a fair queue.
 const ORPHAN_EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5)).saturating_mul(2);
@@ -53,6 +55,14 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
                 let faults = world.faults();
                 (faults.outages_end, faults.has_crash)
             };
+            // So would the end of an idle session.
+            let mut anchors = JoinSet::new();
+            for Client { keeper, link } in &clients {
+                let mutex = keeper
+                    .mutex(format!("{ANCHOR}{}", link.number()))
+                    .lease(Lease::renewed(LEASE));
+                anchors.spawn(async move { mutex.lock().await });
+            }
             sleep(outages_end.saturating_sub(world.now()) + LEASE * 2).await;
             if world.scenario.is_distant() {
                 // Some heartbeat is always on its way.

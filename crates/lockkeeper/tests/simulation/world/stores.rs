@@ -18,6 +18,9 @@ pub(crate) enum Victims {
     All,
 }
 
+/// The prefix of the locks that keep the sessions open during the check for leftovers.
+pub(crate) const ANCHOR: &str = "anchor:";
+
 #[derive(Debug)]
 pub(crate) enum Servers {
     Redis(RedisModel, ModelOptions),
@@ -114,7 +117,7 @@ impl Servers {
                 let names = model
                     .names()
                     .into_iter()
-                    .filter(|name| !name.starts_with("lockkeeper_"));
+                    .filter(|name| !name.starts_with("lockkeeper_") && !name.starts_with(ANCHOR));
                 let entries = names.flat_map(|name| model.entries(&name));
                 let entries = entries.filter(|(role, _)| *role != "cooldown");
                 entries.map(|entry| format!("{entry:?}")).collect()
