@@ -209,6 +209,7 @@ impl SessionEngine {
             let _ = self.closed.set(());
             let slots = take(&mut lock(&self.pool).slots);
             join_all(slots.into_iter().map(close_slot)).await;
+            self.ensemble.disconnect().await;
         };
         self.ended.get_or_init(end).await;
     }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::BoxFuture;
 
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::base::name::Name;
@@ -16,9 +16,6 @@ use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
 pub(super) const MAX_ENTRIES_PER_COMMIT: usize = 100;
-
-/// How often a name is read if its store cannot watch it.
-const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The future of a call to the servers.
 pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
@@ -31,6 +28,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member without a session. Returns `None` if every connection to the store has one.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// Ends the connections that outlive sessions, because the keeper closes.
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
@@ -46,19 +48,12 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
     /// Reads several names, without the entries of sessions that have expired. See also [`NameChange::may_lag`].
-    fn look<'a>(&'a self, names: &'a [Name], _may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
-        Box::pin(try_join_all(names.iter().map(|name| self.inspect(name))))
-    }
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
 
     /// Waits for any change under a name after `seen`, which [`look`](Self::look) has returned.
     ///
     /// It may also end without a change. It fails when the connection breaks or stops responding.
-    fn watch_name(self: Arc<Self>, _seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        Box::pin(async {
-            tokio::time::sleep(NAME_POLL_INTERVAL).await;
-            Ok(WatchEvent::Changed)
-        })
-    }
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent>;
 
     /// Returns the next page of the names that start with `prefix`. It may include other names.
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page>;
@@ -90,6 +85,11 @@ pub(crate) trait Session: NameAccess {
 
     /// Lists the entries that end with this session, each with its name. The list may lag, and lack optional fields.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;
+
+    /// A number that rises from 0 when a restore may have brought back removed entries. `None` if the store cannot tell.
+    fn restores(&self) -> SessionFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// Sends a sign of life, and confirms in the proof whatever the reply proves.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
@@ -142,6 +142,7 @@ pub(crate) struct NameChange {
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "all reads are like that"))]
     pub(crate) must_be_durable: bool,
     /// Allows the snapshot of a name without a record to be an [excerpt](super::snapshot::excerpt) for this owner id.
+    /// For a semaphore, it allows [counting](Snapshot::older_permits) the permits before the first of this owner id.
     pub(crate) excerpt_for: Option<Owner>,
     /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
     pub(crate) if_record: Option<Option<u64>>,
