@@ -53,7 +53,7 @@ pub struct ServeArguments {
     #[arg(long, env = "FLASH_SALE_WAIT", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     pub wait: Duration,
 
-    /// How long a crashed process keeps its lock; on PostgreSQL, the URL's session-timeout decides that
+    /// How long a crashed process keeps its lock
     #[arg(long, env = "FLASH_SALE_LEASE", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub lease: Duration,
 

@@ -75,7 +75,7 @@ stored before COMMAND starts, so it also counts if COMMAND fails or the machine 
 the period is revoked. Use --fixed --lease to limit the duration of a run.
 
 On PostgreSQL, etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its \
-session expires. The session timeout is --lease but at least 2s, unless the URL sets session-timeout. It counts from \
+session expires. The session timeout is --lease but at least 2s. It counts from \
 the last heartbeat, even with --fixed. With ZooKeeper's default settings, it is between 12s and 40s.
 
 Pass the password in LOCKKEEPER_PASSWORD or with --password-file, because other users can read command lines with ps. \

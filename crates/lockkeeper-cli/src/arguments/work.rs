@@ -21,8 +21,7 @@ pub struct Verbosity {
 /// A command and its lease.
 #[derive(Debug, Args)]
 pub struct WorkArguments {
-    /// How long the key lives on the server after the last renewal; on PostgreSQL, etcd and ZooKeeper also the
-    /// session timeout, unless the URL sets session-timeout
+    /// How long the lock lives on the server after the last renewal
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
     pub lease: Duration,
 

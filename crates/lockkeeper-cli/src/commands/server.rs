@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, KeeperBuilder, Lease};
+use lockkeeper::{Error, Keeper, KeeperBuilder};
 
 use super::print_error;
 use crate::arguments::{Layout, Server, ServerArguments};
@@ -14,11 +14,6 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long connecting may take without `--wait`. It matches the library's default for an unreachable server.
 pub(super) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The shortest session timeout that is derived from a lease. By default, neither etcd nor ZooKeeper grants less.
-const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The library's limit for both sessions and leases. A longer lease is thus reported as an invalid lease.
-const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Resolves the server options. Prints the error if they are invalid.
 pub(crate) fn resolve(arguments: &ServerArguments) -> Result<Server, Exit> {
@@ -64,26 +59,18 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
 }
 
 /// Connects, and makes calls give up on an unreachable server after `wait`. Zero allows the time for one reply.
-///
-/// The lease also serves as the session timeout, which frees the lock after a crash on a store with sessions.
-pub(super) async fn connect_for(server: &Server, wait: Option<Duration>, lease: Lease) -> Result<Keeper, Error> {
+pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Result<Keeper, Error> {
     let settings = match wait {
         Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
-    settings
-        .connect(server.url.or_session_timeout(session_timeout(lease)).reveal())
-        .await
+    settings.connect(server.url.reveal()).await
 }
 
 /// Like [`connect_for`] without a wait, but leaves the connecting and its retries to the first call.
-pub(super) fn connect_lazily(server: &Server, lease: Lease) -> Result<Keeper, Error> {
-    settings(server).connect_lazy(server.url.or_session_timeout(session_timeout(lease)).reveal())
-}
-
-fn session_timeout(lease: Lease) -> Duration {
-    lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT)
+pub(super) fn connect_lazily(server: &Server) -> Result<Keeper, Error> {
+    settings(server).connect_lazy(server.url.reveal())
 }
 
 /// A builder with the server's password.

@@ -65,10 +65,10 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
     if request.wait.is_none() && matches!(request.lock_type, LockType::JobLock { .. }) {
-        return connect_lazily(server, request.lease);
+        return connect_lazily(server);
     }
     let started = Instant::now();
-    let connected = with_retries(request, || connect_for(server, request.wait, request.lease)).await;
+    let connected = with_retries(request, || connect_for(server, request.wait)).await;
     request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
     connected.map_err(|error| error.unwrap_or_else(|| no_reply_to_connecting(server)))
 }

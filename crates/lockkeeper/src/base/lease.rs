@@ -8,7 +8,7 @@ use crate::error::Error;
 const MIN_LEASE: Duration = Duration::from_millis(10);
 
 /// The longest lease accepted. It bounds how long a crashed holder can block a name.
-const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The default lease. Calls that hold nothing take their time limits from it.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
@@ -19,9 +19,8 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// The lease can thus be short, so that a crash frees the lock soon, while the work takes as long as it needs. A
 /// *fixed* lease is never renewed, so the work must finish within it.
 ///
-/// The other stores expire only whole sessions, so there the keeper enforces the lease itself. After a crash, the
-/// session's [timeout](crate::guide::consensus#sessions) frees the lock, however short or long the lease is. A
-/// guard's deadline is limited by both.
+/// On PostgreSQL, etcd and ZooKeeper, each hold belongs to a [session](crate::guide::consensus#sessions) that is as
+/// long as its lease, within the servers' limits. After a crash, the end of that session frees the lock.
 ///
 /// ```
 /// use lockkeeper::Lease;

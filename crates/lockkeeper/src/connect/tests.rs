@@ -119,9 +119,9 @@ async fn tls_verifies_the_name_at_every_address_of_a_store() {
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
 }
 
-/// An attempt from an outage may never get a reply. Waiting for its limit would cost a short session its holds.
+/// An attempt from an outage may never get a reply. Waiting for its limit would cost a session its holds.
 #[test(timed)]
-async fn a_short_session_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
+async fn a_keeper_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let (lost, healed) = (ensemble.relay(0), ensemble.relay(0));
     publish("outage.test", &[&lost]);
@@ -130,7 +130,7 @@ async fn a_short_session_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
         wait_until("an attempt", PATIENCE, async || lost.held_bytes() > 0).await;
         publish("outage.test", &[&healed]);
     };
-    let connecting = Keeper::connect("etcd://outage.test/outage?session-timeout=4s&connect-limit=1h");
+    let connecting = Keeper::connect("etcd://outage.test/outage?connect-limit=1h");
     let (connected, ()) = tokio::join!(timeout(PATIENCE, connecting), healing);
     connected.unwrap().unwrap();
 }

@@ -148,17 +148,16 @@ pub(crate) fn without_passwords(url: &str) -> String {
     let url = format!("{scheme}://{authority}{rest}");
     SECRET_PARAMETERS
         .iter()
-        .fold(url, |url, name| split_off_parameter(&url, name).0)
+        .fold(url, |url, name| without_parameter(&url, name))
 }
 
-/// Returns the URL without a parameter, and whether it had that.
-pub(crate) fn split_off_parameter(url: &str, unwanted: &str) -> (String, bool) {
+fn without_parameter(url: &str, unwanted: &str) -> String {
     let (address, query) = url.split_once('?').unwrap_or((url, ""));
     let is_unwanted = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| name == unwanted);
     match query.split('&').partition::<Vec<_>, _>(is_unwanted) {
-        (found, _) if found.is_empty() => (url.to_owned(), false),
-        (_, kept) if kept.is_empty() => (address.to_owned(), true),
-        (_, kept) => (format!("{address}?{}", kept.join("&")), true),
+        (found, _) if found.is_empty() => url.to_owned(),
+        (_, kept) if kept.is_empty() => address.to_owned(),
+        (_, kept) => format!("{address}?{}", kept.join("&")),
     }
 }
 

@@ -15,6 +15,12 @@ pub(crate) struct Acquire {
     pub(crate) from: Option<Owner>,
     /// The lease in milliseconds.
     pub(crate) lease: u64,
+    /// The part of `lease` that the caller has not asked for, and that only covers local hand-offs.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
+        expect(dead_code, reason = "no engine has sessions")
+    )]
+    pub(crate) extra_ms: u64,
     /// For a job lock, the milliseconds for which the grant reserves the name, however the hold ends. Only a release
     /// without a [`Cooldown`] ends that period early.
     pub(crate) period: u64,
@@ -45,6 +51,7 @@ impl Acquire {
             owner: owner.clone(),
             from: None,
             lease,
+            extra_ms: 0,
             period: 0,
             block: 1,
             permits: 1,

@@ -70,7 +70,7 @@ impl KeeperBuilder {
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
-    /// On stores with sessions, the [session timeout](crate::guide::consensus#sessions) applies instead.
+    /// On stores with sessions, the waiter's [lease](crate::guide::consensus#sessions) applies instead.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {

@@ -9,10 +9,8 @@ use crate::backend::redis::Deployment;
 use crate::backend::session::postgres::PostgresConfig;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
-use crate::connect::url::{missing_feature, split_off_parameter, store_of, without_passwords};
+use crate::connect::url::{missing_feature, store_of, without_passwords};
 use crate::error::Error;
-
-const SESSION_TIMEOUT: &str = "session-timeout";
 
 /// A valid [URL](crate::guide::choosing#connecting) of a deployment. `Display` and `Debug` leave out its passwords.
 ///
@@ -73,27 +71,7 @@ impl StoreUrl {
         self.to_string() != self.text
     }
 
-    /// Sets the [session timeout](crate::guide::consensus#sessions), unless the URL has one or names Redis.
-    ///
-    /// The timeout is rounded down to milliseconds. Connecting fails if it is out of range.
-    #[must_use]
-    pub fn or_session_timeout(&self, timeout: Duration) -> Self {
-        if split_off_parameter(&self.text, SESSION_TIMEOUT).1 {
-            return self.clone();
-        }
-        self.with_session_timeout(timeout)
-    }
-
-    /// Replaces the session timeout, if the store has sessions.
-    pub(crate) fn with_session_timeout(&self, timeout: Duration) -> Self {
-        let (mut text, _) = split_off_parameter(&self.text, SESSION_TIMEOUT);
-        if self.has_sessions() {
-            let separator = if text.contains('?') { '&' } else { '?' };
-            text = format!("{text}{separator}{SESSION_TIMEOUT}={}ms", timeout.as_millis());
-        }
-        Self { text, ..*self }
-    }
-
+    #[cfg_attr(not(feature = "doctor"), expect(dead_code, reason = "only the doctor asks"))]
     pub(crate) fn has_sessions(&self) -> bool {
         self.store != "redis"
     }
@@ -161,25 +139,6 @@ mod tests {
         ] {
             let refusal = StoreUrl::parse(url).unwrap_err().to_string();
             assert!(!refusal.contains("ary"), "{refusal}");
-        }
-    }
-
-    #[test]
-    fn a_default_session_timeout_yields_to_that_of_the_url() {
-        for (url, completed) in [
-            ("redis://host", "redis://host"),
-            ("etcd://u:p@host", "etcd://u:p@host?session-timeout=2000ms"),
-            (
-                "postgres://host?lockkeeper-schema=a",
-                "postgres://host?lockkeeper-schema=a&session-timeout=2000ms",
-            ),
-            (
-                "zookeeper://host?session-timeout=9s",
-                "zookeeper://host?session-timeout=9s",
-            ),
-        ] {
-            let url = StoreUrl::parse(url).unwrap();
-            assert_eq!(url.or_session_timeout(Duration::from_secs(2)).reveal(), completed);
         }
     }
 }

@@ -32,7 +32,7 @@ const MAX_PARTIES: u32 = 10_000;
 /// to a replica that had not received an arrival, the round is broken.
 ///
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. A crashed participant breaks
-/// the barrier after its session's [timeout](crate::guide::consensus#sessions). So does one that loses its session
+/// the barrier after its [lease](crate::guide::consensus#sessions). So does one that loses its session
 /// before the reply to its arrival. If that arrival had opened the round, the round has no leader, and the next
 /// one breaks.
 ///

@@ -46,7 +46,7 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// fails with [`Error::WrongKind`].
 ///
 /// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members, and processes are served in
-/// arrival order. A crashed leader is replaced after its session's [timeout](crate::guide::consensus#sessions).
+/// arrival order. A crashed leader is replaced after its [lease](crate::guide::consensus#sessions).
 /// The candidates of `etcdctl elect`, Go's `concurrency` package and Curator take part too.
 ///
 /// ```

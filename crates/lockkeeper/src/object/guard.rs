@@ -194,6 +194,9 @@ macro_rules! hold_methods {
             /// The deadline is earlier than the lease's end by the drift allowance and the margin. A maximum hold time
             /// still applies. [`remaining`](Self::remaining) returns the resulting time.
             ///
+            /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the [session](crate::guide::consensus#sessions) of
+            /// its first lease. The deadline is never further away than that lease, and rises with each heartbeat.
+            ///
             /// # Errors
             /// - [`Error::Invalid`] if `duration` is not a valid lease. No request is sent.
             /// - [`Error::Lost`] if the hold is lost.

@@ -37,8 +37,8 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// so skewed client clocks cannot cause a second run. After a **failover** to a replica that had not received the
 /// grant, another run may start.
 ///
-/// On **etcd and ZooKeeper**, a run and its period survive the loss of any minority of the members. The session's
-/// [timeout](crate::guide::consensus#sessions) replaces the lease of a crashed run. **etcd** restarts its timers
+/// On **etcd and ZooKeeper**, a run and its period survive the loss of any minority of the members. A crashed run
+/// keeps the lock for its [lease](crate::guide::consensus#sessions). **etcd** restarts its timers
 /// with each election or restart. After one, a period ends two seconds late by the clients' wall clocks, so these
 /// must agree to within two seconds.
 ///

@@ -83,8 +83,7 @@ impl Keeper {
     /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
     /// the queue. There is no local hand-off, so every unlock sends a request.
     ///
-    /// On stores with sessions, a crashed waiter keeps its position until its session's
-    /// [timeout](crate::guide::consensus#sessions).
+    /// On stores with sessions, a crashed waiter keeps its position for its [lease](crate::guide::consensus#sessions).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

@@ -34,8 +34,8 @@ use crate::service::wait_queue::GuardInner;
 /// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
 /// On **stores with sessions**, readers and writers instead share one queue, and are served in its order. The writers
-/// of one process join it one at a time. A crashed caller keeps its position until its session's
-/// [timeout](crate::guide::consensus#sessions).
+/// of one process join it one at a time. A crashed caller keeps its position for its
+/// [lease](crate::guide::consensus#sessions).
 ///
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for

@@ -171,6 +171,7 @@ impl Attempt {
         let owner = target.spec.owner_ids.next(&core.owners, spec.permits);
         let step = Acquire {
             block,
+            extra_ms,
             permits: spec.permits,
             total_permits: spec.total_permits,
             period: whole_milliseconds(spec.period),

@@ -117,8 +117,12 @@ impl Renewal {
         self.failovers.fetch_add(1, Ordering::AcqRel);
         let mut holds = lock(&self.holds);
         for hold in std::mem::take(&mut *holds).into_values() {
-            hold.doubt();
-            hold.renewal_due.set(now);
+            // The loss of one session says nothing about the others.
+            let session = hold.grant.session.as_ref();
+            if session.is_none_or(|(session, _)| session.time_left(now).is_zero()) {
+                hold.doubt();
+                hold.renewal_due.set(now);
+            }
             holds.insert(key_of(&hold), hold);
         }
     }

@@ -69,7 +69,7 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
 async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires() {
     let server = PostgresServer::start().await;
     // The resumed holder knows from its clock that the lock is lost.
-    let locks = server.url() + "?session-timeout=4s";
+    let locks = server.url();
     let late = resume_in_a_transaction(&server, &locks, false).await;
     late.is_problem(503, "lock-lost");
 }
@@ -77,7 +77,7 @@ async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires(
 #[test(long)]
 async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
     let server = PostgresServer::start().await;
-    let locks = server.url() + "?session-timeout=10m";
+    let locks = server.url();
     let late = resume_in_a_transaction(&server, &locks, true).await;
     // The keeper watches its entry, and may see the forced unlock before the database's reply arrives.
     let has_noticed = late.json()["type"] == "/problems/lock-lost";
@@ -94,7 +94,8 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
 /// Freezes a holder that has read the last ticket, until another instance has sold it. Returns the first's response.
 async fn resume_in_a_transaction(server: &PostgresServer, locks: &str, unlock_by_force: bool) -> Answer {
     let database = server.url();
-    let patient = ["--lease=10m", "--wait=1m", "--max-hold=10m", "--time-limit=10m"];
+    let lease = if unlock_by_force { "--lease=10m" } else { "--lease=4s" };
+    let patient = [lease, "--wait=1m", "--max-hold=10m", "--time-limit=10m"];
     let shared = [&["--locks", locks, "--database", &database, "--stock=1"], &patient[..]].concat();
     let (slow, slow_at) = start_process(&[&shared[..], &["--think=3s"]].concat()).await;
     let (_quick, quick_at) = start_process(&shared).await;

@@ -31,11 +31,9 @@ async fn a_single_member_is_a_warning(store: Store) {
         assert_contains(&report.to_lowercase(), part);
     }
     assert!(!report.contains("note: "), "{report}");
-    wait_for_report(
-        &format!("{url}?session-timeout=500ms"),
-        &["instead of 500ms [session-timeout]"],
-    )
-    .await;
+    if store == Store::ZooKeeper {
+        wait_for_report(&format!("{url}?tick=10s"), &["a session of 60s [session-limits]"]).await;
+    }
 }
 
 #[test(multi_thread, timed = [Store::Etcd], long = [Store::ZooKeeper])]

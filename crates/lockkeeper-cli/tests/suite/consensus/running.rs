@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{wait_until, with_parameters};
+use lockkeeper_testkit::wait_until;
 
 use super::*;
 use crate::console::stage::{Console, TIMEOUT};
@@ -53,7 +53,7 @@ async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) 
 #[test(multi_thread, timed = [Store::Etcd], long = [Store::ZooKeeper.into(), SessionStore::Postgres])]
 async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     let url = fresh_url(store).await;
-    let mut lasting = holding(&with_parameters(&url, "session-timeout=10m"), "run --lease 3s lasting").await;
+    let mut lasting = holding(&url, "run --lease 10m lasting").await;
     lasting.kill().unwrap();
     let mut leader = start(&url, "elect --lease 4s --candidate first chief");
     let term = token(&mut leader).await;
@@ -71,8 +71,8 @@ async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     leader.kill().unwrap();
     let killed = Instant::now();
     assert!(token(&mut standby).await > term, "the token fell");
-    assert!(killed.elapsed().as_secs() < 20, "the default session timeout was used");
-    assert_eq!(show(&url, "lasting")["state"], "held", "the URL overrides the lease");
+    assert!(killed.elapsed().as_secs() < 20, "the default lease was used");
+    assert_eq!(show(&url, "lasting")["state"], "held", "a long lease lasts");
     standby.close_input();
     assert_eq!(exit_code(standby).await, Some(0));
 }
@@ -120,37 +120,41 @@ async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: SessionStore) 
 
 /// `verdict` is the doctor's exit code for the test server, which is alone or does not sync.
 async fn ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize) {
-    let url = with_parameters(url, "session-timeout=10m");
-    let job = "run --at-least 1h job -- true";
+    // A session that is not closed outlasts the test.
+    let job = "run --lease 10m --at-least 1h job -- true";
     for line in [
         job,
-        "elect --once chief -- true",
+        "elect --lease 10m --once chief -- true",
         "show job",
         "ls",
         "unlock --force other",
     ] {
-        expect(0, &url, line);
+        expect(0, url, line);
     }
-    expect(75, &url, job);
-    expect(verdict, &url, "doctor");
-    let mut watch = watching(&url, &["--json"]);
+    expect(75, url, job);
+    expect(verdict, url, "doctor");
+    let mut watch = watching(url, &["--json"]);
     assert_eq!(next(&mut watch).await.1["state"], "cooldown");
-    for process in [watch, Console::at(&url, &[], &[]).await.process] {
+    for process in [watch, Console::at(url, &[], &[]).await.process] {
         process.terminate();
         assert_eq!(exit_code(process).await, Some(0));
     }
 
     // A guard keeps the session of a dropped keeper open.
-    let mutex = Keeper::connect(&url).await.unwrap().mutex("kept");
+    let mutex = Keeper::connect(url)
+        .await
+        .unwrap()
+        .mutex("kept")
+        .lease(lockkeeper::Lease::renewed(std::time::Duration::from_secs(600)));
     let guard = mutex.lock().await.unwrap();
     drop(mutex);
     wait_until("one session is left", TIMEOUT, async || sessions().await == 1).await;
-    assert_eq!(show(&url, "kept")["state"], "held");
+    assert_eq!(show(url, "kept")["state"], "held");
     drop(guard);
     wait_until("no session is left", TIMEOUT, async || sessions().await == 0).await;
 
     // Closing ends the run, but not its period.
-    let keeper = Keeper::connect(&url).await.unwrap();
+    let keeper = Keeper::connect(url).await.unwrap();
     let _run = keeper
         .job_lock("closed")
         .at_least(TIMEOUT * 10)
@@ -158,7 +162,7 @@ async fn ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize
         .await
         .unwrap();
     assert!(!keeper.close().await.timed_out);
-    assert_eq!(show(&url, "closed")["state"], "cooldown");
-    expect(0, &url, "unlock --force closed");
-    assert_eq!(show(&url, "closed")["state"], "free");
+    assert_eq!(show(url, "closed")["state"], "cooldown");
+    expect(0, url, "unlock --force closed");
+    assert_eq!(show(url, "closed")["state"], "free");
 }

@@ -1,15 +1,11 @@
 //! The connection settings of the stores with sessions.
 
+#[cfg(feature = "zookeeper")]
 use std::time::Duration;
 
-use crate::connect::url::{UrlParameters, invalid, is_loopback};
+use crate::connect::url::{invalid, is_loopback};
 use crate::connect::{ConnectOptions, authority};
 use crate::error::Error;
-
-/// As long as the default lease.
-const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-
-const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Clone, Debug)]
 pub(crate) struct SessionConfig {
@@ -18,8 +14,6 @@ pub(crate) struct SessionConfig {
     /// The path of the URL, with a leading slash and without a trailing one. It may be empty.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) root: String,
-    /// The session timeout to ask for.
-    pub(crate) session_timeout: Duration,
     pub(crate) options: ConnectOptions,
     /// Whether elections are shared with Curator's `LeaderSelector` instead of its `LeaderLatch`.
     #[cfg(feature = "zookeeper")]
@@ -30,27 +24,18 @@ pub(crate) struct SessionConfig {
 }
 
 impl SessionConfig {
-    /// Reads `session-timeout`, and leaves the settings of single stores at their defaults.
-    pub(super) fn new(
-        members: Vec<(String, u16)>,
-        parameters: &UrlParameters,
-        options: ConnectOptions,
-    ) -> Result<Self, Error> {
-        let session_timeout = parameters.time("session-timeout")?.unwrap_or(DEFAULT_SESSION_TIMEOUT);
-        if session_timeout > MAX_SESSION_TIMEOUT {
-            return Err(invalid("session-timeout must be at most 24h"));
-        }
-        Ok(Self {
+    /// Leaves the settings of single stores at their defaults.
+    pub(super) const fn new(members: Vec<(String, u16)>, options: ConnectOptions) -> Self {
+        Self {
             members,
             #[cfg(any(feature = "etcd", feature = "zookeeper"))]
             root: String::new(),
-            session_timeout,
             options,
             #[cfg(feature = "zookeeper")]
             uses_selector: false,
             #[cfg(feature = "zookeeper")]
             tick: None,
-        })
+        }
     }
 
     /// Checks the settings after the builder has added its credentials.

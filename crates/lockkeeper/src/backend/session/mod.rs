@@ -31,6 +31,7 @@ pub(crate) mod store;
 mod sweep;
 #[cfg(all(test, repository))]
 mod tests;
+mod timeouts;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod url;
 #[cfg(feature = "zookeeper")]
@@ -288,9 +289,9 @@ impl Engine for SessionEngine {
         reached.map_err(|error| error.into_nameless_error("connecting")).boxed()
     }
 
-    fn prepare(&self, _lease: Duration) -> Option<SessionFuture<'static, ()>> {
-        let open = || self.start(async move |engine| engine.session().await.map(drop));
-        self.expects_opening().then(open)
+    fn prepare(&self, lease: Duration) -> Option<SessionFuture<'static, ()>> {
+        let open = || self.start(async move |engine| engine.session(lease).await.map(drop));
+        self.expects_opening(lease).then(open)
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
@@ -361,7 +362,7 @@ impl Engine for SessionEngine {
     }
 
     fn last_reply(&self) -> Option<Moment> {
-        Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)))
+        Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)).max(self.ensemble.last_progress()))
     }
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {

@@ -24,6 +24,7 @@ use super::{SessionEngine, barrier, record, reply_of};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -50,6 +51,8 @@ struct RecordWriter {
     name: Name,
     kind: ObjectKind,
     queue: Vec<QueuedOperation>,
+    /// Chooses the session of the next write. At a barrier it is the lease of the participant that is served first.
+    lease: Duration,
     results: HashMap<Owner, KeptResult>,
     waiters: LocalWaiters,
     /// The owner ids of the entries that this task has added, and that may still exist, with their sessions.
@@ -103,6 +106,7 @@ impl RecordWriter {
             name,
             kind,
             queue: Vec::new(),
+            lease: DEFAULT_LEASE,
             results: HashMap::default(),
             waiters: LocalWaiters::default(),
             entries: HashMap::default(),
@@ -212,7 +216,16 @@ impl RecordWriter {
             return Ok(true);
         }
         self.resolve().await?;
-        let session = self.engine.session().await?;
+        let lease = self
+            .queue
+            .iter()
+            .find_map(|(operation, _)| barrier::lease_of(operation));
+        self.lease = lease.unwrap_or(self.lease);
+        let session = if self.queue.is_empty() {
+            self.engine.any_session().await?
+        } else {
+            self.engine.session(self.lease).await?
+        };
         let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
         self.answer_retries();
         let operations = self.next_batch();
@@ -250,10 +263,13 @@ impl RecordWriter {
         }
     }
 
-    /// Moves the first operation of each caller to the front of the queue, and returns those.
+    /// Moves the first operation of each caller to the front of the queue, and returns those that suit the session.
     fn next_batch(&mut self) -> Vec<Operation> {
         let mut callers = HashSet::default();
-        let is_first = |(operation, _): &QueuedOperation| callers.insert(operation.idempotency_key.clone());
+        let is_first = |(operation, _): &QueuedOperation| {
+            callers.insert(operation.idempotency_key.clone())
+                && barrier::lease_of(operation).is_none_or(|lease| lease == self.lease)
+        };
         let (first, later): (Vec<_>, _) = self.queue.drain(..).partition(is_first);
         let batch = first.iter().map(|(operation, _)| operation.clone()).collect();
         self.queue.extend(first.into_iter().chain(later));
@@ -309,7 +325,7 @@ impl RecordWriter {
         }
         self.next_check = match record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written) {
             // Other processes keep the record. The last of them deletes it, unless it crashes.
-            Some(Duration::ZERO) => self.engine.now().plus(session.proof().timeout),
+            Some(Duration::ZERO) => self.engine.now().plus(DEFAULT_LEASE),
             Some(left) => self.engine.now().plus(left),
             None => Moment::MAX,
         };
@@ -375,8 +391,9 @@ impl RecordWriter {
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
         let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
         // A crash or a restore can bring back an entry that this task has forgotten. No other task would remove it.
+        let sessions = self.engine.open_sessions();
         let is_revived = |entry: &Entry| {
-            let is_own = entry.role == Role::Participant && session.has_added(entry);
+            let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));
             is_own && !needed.contains(&entry.owner) && snapshot.check_kind(self.kind).is_ok()
         };
         let entries = (snapshot.entries.iter()).filter(|entry| unneeded.contains(&entry.owner) || is_revived(entry));

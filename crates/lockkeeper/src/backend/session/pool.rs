@@ -1,19 +1,20 @@
-//! The sessions of one keeper. Each is opened at its first use, and closed when it has been idle.
+//! The sessions of one keeper, one for each lease. Each is opened at its first use, and closed when it has been idle.
 //!
 //! Whatever depends on a session has a [`SessionUse`]. A use begins under the lock of the pool, and an idle session
 //! leaves the pool under the same lock. So no caller gets a session that is about to close.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{OnceCell, SetOnce};
 
-use super::SessionEngine;
 use super::store::{NameAccess, Session};
+use super::{SessionEngine, timeouts};
 use crate::base::clock::{AtomicMoment, Clock, Moment};
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
@@ -26,6 +27,8 @@ pub(super) struct SessionPool {
     slots: Vec<Arc<SessionSlot>>,
     /// Whether the last attempt to open a session failed.
     is_failing: bool,
+    /// Whether a session that is longer than its lease has been logged.
+    has_warned: bool,
 }
 
 /// A session that is open, or is being opened.
@@ -59,6 +62,15 @@ pub(crate) struct SessionUse {
 pub(super) struct AccessUse {
     pub(super) names: Arc<dyn NameAccess>,
     _session: Option<SessionUse>,
+}
+
+impl SessionPool {
+    /// Returns the slot for a lease, or else the timeout of the session to open.
+    fn choose(&self, lease: Duration) -> Result<&Arc<SessionSlot>, Duration> {
+        let granted = |slot: &SessionSlot| slot.session().map_or(slot.timeout, |session| session.proof().timeout);
+        let all = self.slots.iter().map(|slot| (slot.timeout, granted(slot)));
+        timeouts::choose(all, lease).map(|index| &self.slots[index])
+    }
 }
 
 impl SessionSlot {
@@ -106,9 +118,13 @@ impl Deref for AccessUse {
 }
 
 impl SessionEngine {
-    /// Returns a session for storing something, and opens it if necessary.
-    pub(crate) async fn session(&self) -> Result<SessionUse, StepError> {
-        let session = self.any_session().await?;
+    /// Returns the session for storing something with this lease, and opens it if necessary.
+    pub(crate) async fn session(&self, lease: Duration) -> Result<SessionUse, StepError> {
+        let session = self.use_slot(Some(lease))?.opened().await?;
+        let timeout = session.proof().timeout;
+        if timeout > timeouts::rounded(lease) && !replace(&mut lock(&self.pool).has_warned, true) {
+            tracing::warn!(?lease, ?timeout, "the session is longer than the lease");
+        }
         let has_record = &session.users.slot.has_record;
         has_record.get_or_init(|| self.record_process(&*session)).await;
         Ok(session)
@@ -116,7 +132,7 @@ impl SessionEngine {
 
     /// Returns the oldest session, or opens one. So a read follows a watch in the same session, and is no older.
     pub(super) async fn any_session(&self) -> Result<SessionUse, StepError> {
-        self.use_slot()?.opened().await
+        self.use_slot(None)?.opened().await
     }
 
     /// Connects for calls that store nothing. It opens a session only if the store has no connections without one.
@@ -135,25 +151,34 @@ impl SessionEngine {
 
     /// The sessions that are open now, for clean-up that is not worth opening one or keeping one open.
     pub(super) fn open_sessions(&self) -> Vec<Arc<dyn Session>> {
-        let pool = lock(&self.pool);
-        let open = pool.slots.iter().filter_map(|slot| slot.session());
-        open.filter(|session| self.is_alive(&***session)).cloned().collect()
+        let pool = self.live_pool();
+        pool.slots.iter().filter_map(|slot| slot.session()).cloned().collect()
     }
 
-    /// Whether a session has yet to be opened, on servers that are not known to fail at that.
-    pub(super) fn expects_opening(&self) -> bool {
-        let pool = lock(&self.pool);
-        !pool.is_failing && !pool.slots.iter().any(|slot| slot.has_record.initialized())
+    /// Whether the session of a lease has yet to be opened, on servers that are not known to fail at that.
+    pub(super) fn expects_opening(&self, lease: Duration) -> bool {
+        let pool = self.live_pool();
+        !pool.is_failing && !pool.choose(lease).is_ok_and(|slot| slot.has_record.initialized())
     }
 
-    fn use_slot(&self) -> Result<Arc<SlotUsers>, StepError> {
-        let pool = &mut *lock(&self.pool);
+    /// Locks the pool, and takes the lost sessions out of it.
+    fn live_pool(&self) -> MutexGuard<'_, SessionPool> {
+        let mut pool = lock(&self.pool);
+        pool.slots
+            .retain(|slot| slot.session().is_none_or(|session| self.is_alive(&**session)));
+        pool
+    }
+
+    fn use_slot(&self, lease: Option<Duration>) -> Result<Arc<SlotUsers>, StepError> {
+        let pool = &mut *self.live_pool();
         if self.closed.initialized() {
             return Err(StepError::not_sent("the keeper is closed"));
         }
-        (pool.slots).retain(|slot| slot.session().is_none_or(|session| self.is_alive(&**session)));
-        let found = pool.slots.first().cloned();
-        let slot = found.unwrap_or_else(|| self.add_slot(pool, self.config.session_timeout));
+        let found = match lease {
+            Some(lease) => pool.choose(lease),
+            None => pool.slots.first().ok_or(DEFAULT_LEASE),
+        };
+        let slot = found.cloned().unwrap_or_else(|timeout| self.add_slot(pool, timeout));
         let mut known = lock(&slot.users);
         Ok(known.upgrade().unwrap_or_else(|| {
             let (slot, clock) = (Arc::clone(&slot), Arc::clone(&self.clock));

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::BoxFuture;
 
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
+use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
@@ -33,6 +34,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Ends the connections that outlive sessions, because the keeper closes.
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
+    }
+
+    /// When the servers last answered a write within [`open`](Self::open), which may take many round trips.
+    fn last_progress(&self) -> Moment {
+        Moment::ZERO
     }
 
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].

@@ -23,7 +23,7 @@ impl UrlSyntax {
         scheme: "etcd",
         alpn: Some("h2"),
         default_port: 2379,
-        parameters: &["session-timeout"],
+        parameters: &[],
     };
 
     #[cfg(feature = "zookeeper")]
@@ -31,7 +31,7 @@ impl UrlSyntax {
         scheme: "zookeeper",
         alpn: None,
         default_port: 2181,
-        parameters: &["session-timeout", "tick", "election"],
+        parameters: &["tick", "election"],
     };
 }
 
@@ -45,7 +45,7 @@ impl SessionConfig {
             tls.alpn = syntax.alpn;
         }
         let options = ConnectOptions::new(url.login()?, parameters, tls)?;
-        let common = Self::new(url.hosts(syntax.default_port)?, parameters, options)?;
+        let common = Self::new(url.hosts(syntax.default_port)?, options);
         Ok(Self {
             root: parse_root(url.path)?,
             #[cfg(feature = "zookeeper")]
@@ -83,10 +83,13 @@ mod tests {
 
     #[test]
     fn a_url_has_members_a_login_a_root_and_parameters() {
-        let url = "ETCDS://shop:p%40s,s+@a,b:1,[::1]/my%20locks/x/?session-timeout=5s&tls-ca=/ca";
+        let url = "ETCDS://shop:p%40s,s+@a,b:1,[::1]/my%20locks/x/?connect-limit=5s&tls-ca=/ca";
         let config = SessionConfig::from_url(url, &UrlSyntax::ETCD).unwrap();
         assert_eq!(config.servers(), "a:2379,b:1,[::1]:2379");
-        assert_eq!((&*config.root, config.session_timeout.as_secs()), ("/my locks/x", 5));
+        assert_eq!(
+            (&*config.root, config.options.connect_limit.as_secs()),
+            ("/my locks/x", 5)
+        );
         assert_eq!(config.options.tls.unwrap().ca, Some("/ca".into()));
         let login = config.options.login;
         assert_eq!(
@@ -114,9 +117,7 @@ mod tests {
             ("etcd://a/hunter2/..", "path"),
             ("etcd://a?election=latch", "unknown parameter"),
             ("etcd://a?tls-ca=hunter2", "etcds://"),
-            ("etcd://a?session-timeout=hunter2", "unit"),
-            ("etcd://a?session-timeout=0s", "session-timeout"),
-            ("etcd://a?session-timeout=25h", "session-timeout"),
+            ("etcd://a?connect-limit=hunter2", "unit"),
             ("etcd://u@a?require-auth=true", "no credentials"),
         ] {
             let checked = SessionConfig::from_url(url, &UrlSyntax::ETCD).and_then(|config| config.check());

@@ -20,6 +20,7 @@ use super::report::Severity::Note;
 use super::report::{Diagnosis, Findings};
 use crate::backend::session::SessionEngine;
 use crate::backend::session::store::SessionFuture;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::task::run_on;
 use crate::connect::url::{missing_feature, store_of};
 use crate::engine::{Engine, ProcessRequest, StepError};
@@ -72,11 +73,13 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
 
 /// Checks the session's timeout and its process record.
 async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, StepError> {
-    let (granted, mut out) = (engine.session().await?.proof().timeout, Findings::default());
-    let wanted = engine.config.session_timeout;
-    if granted != wanted {
-        let found = format!("the session timeout is {granted:?} instead of {wanted:?}");
-        out.add(Note, "session-timeout", &found)
+    let (granted, mut out) = (
+        engine.session(DEFAULT_LEASE).await?.proof().timeout,
+        Findings::default(),
+    );
+    if granted != DEFAULT_LEASE {
+        let found = format!("a lease of {DEFAULT_LEASE:?} gets a session of {granted:?}");
+        out.add(Note, "session-limits", &found)
             .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
             .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
     }

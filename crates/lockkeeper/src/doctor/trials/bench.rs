@@ -45,9 +45,12 @@ impl TrialPlan {
         self.url.round_trip_limit
     }
 
-    pub(super) async fn connect(&self, url: &StoreUrl) -> Result<Keeper, Error> {
+    async fn connect(&self) -> Result<Keeper, Error> {
         let builder = self.builder.clone().record_process(false);
-        builder.unreachable_after(self.call_limit()).connect(url.reveal()).await
+        builder
+            .unreachable_after(self.call_limit())
+            .connect(self.url.reveal())
+            .await
     }
 }
 
@@ -86,7 +89,7 @@ pub(super) struct Bench<'a> {
 
 impl<'a> Bench<'a> {
     pub(super) async fn connect(plan: TrialPlan, access: &'a Access) -> Result<Self, Error> {
-        let (first, second) = try_join(plan.connect(&plan.url), plan.connect(&plan.url)).await?;
+        let (first, second) = try_join(plan.connect(), plan.connect()).await?;
         join(
             warm_up(&first, plan.name("first")),
             warm_up(&second, plan.name("second")),

@@ -22,7 +22,7 @@ pub(super) const CLEAN_UP: &str = "clean-up";
 /// A listing reads all keys of the server, so the trial gives up early.
 const LISTING_LIMIT: Duration = Duration::from_secs(2);
 
-/// The lease or session timeout whose renewal a trial awaits.
+/// The lease whose renewal a trial awaits.
 ///
 /// The first is short, so that the renewal is soon. If a stall of this machine ends it, the trial uses the second.
 const LIFETIMES: [Duration; 2] = [Duration::from_secs(6), Duration::from_secs(18)];
@@ -127,11 +127,13 @@ async fn heartbeat(bench: &Bench<'_>) -> Option<TrialResult> {
 
 async fn session_heartbeat(bench: &Bench<'_>, timeout: Duration) -> TrialResult {
     let plan = &bench.plan;
-    let keeper = plan.connect(&plan.url.with_session_timeout(timeout)).await?;
-    let mutex = keeper.mutex(plan.name(&format!("{HEARTBEAT}-{}", timeout.as_secs())));
-    let result = async { release_once_prolonged(mutex.lease(Lease::fixed(LONG_LEASE)).try_lock().await?).await }.await;
-    keeper.close_within(plan.call_limit()).await;
-    result.map(|()| "it prolonged the session".to_owned())
+    let mutex = bench
+        .first
+        .mutex(plan.name(&format!("{HEARTBEAT}-{}", timeout.as_secs())));
+    let guard = mutex.lease(Lease::fixed(timeout)).try_lock().await?;
+    guard.extend(LONG_LEASE).await.map_err(failed("extending"))?;
+    release_once_prolonged(guard).await?;
+    Ok("it prolonged the session".to_owned())
 }
 
 async fn listing(bench: &Bench<'_>) -> TrialResult {

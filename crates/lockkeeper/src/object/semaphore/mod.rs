@@ -40,7 +40,7 @@ const MAX_HELD: u32 = 1_000;
 /// permits are not exclusive.
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. A crashed holder's permits
-/// become available after its session's [timeout](crate::guide::consensus#sessions).
+/// become available after its [lease](crate::guide::consensus#sessions).
 /// The counts may briefly include the permits of an attempt that is then refused. Curator's `InterProcessSemaphoreV2`
 /// can share the permits, and must be given the same total.
 ///

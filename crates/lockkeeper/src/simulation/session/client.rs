@@ -16,6 +16,7 @@ use super::{NODE, SessionModel, SessionOptions};
 use crate::backend::session::snapshot::{Entry, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, Ensemble, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::clock::{Clock, Moment};
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::pace::ReplyPace;
@@ -52,8 +53,10 @@ pub(super) fn session_gone() -> StepError {
 
 impl ModelClient {
     pub(super) fn limit(&self) -> Duration {
-        self.pace
-            .limit(self.options.response_limit, self.options.session_timeout)
+        self.pace.limit(
+            self.options.response_limit,
+            DEFAULT_LEASE.min(self.options.session_limits.1),
+        )
     }
 
     /// Sends a call. A driver knows that one which writes nothing has had no effect.
@@ -99,8 +102,9 @@ impl Ensemble for ModelClient {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
         Box::pin(async move {
             let (sent, link) = (Moment::of(&*self.clock), self.link.number());
+            let (shortest, longest) = self.options.session_limits;
             let opening = self.call(Call::new(CallKind::Open, NODE), move |state| {
-                Ok(state.open(link, timeout))
+                Ok(state.open(link, timeout.clamp(shortest, longest)))
             });
             let ((id, timeout), since) = (opening.await?, self.proven_by(sent));
             Ok(Arc::new(ModelSession {

@@ -46,11 +46,11 @@ const ADDRESS: &str = "model:1";
 /// The Unix time at which each model starts.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
-/// What a URL would set.
+/// What a URL, or the server's settings, would set.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionOptions {
-    /// The default is 30 seconds.
-    pub session_timeout: Duration,
+    /// The shortest and the longest session that the server grants. By default it has no limits.
+    pub session_limits: (Duration, Duration),
     /// The default is 2 seconds.
     pub response_limit: Duration,
 }
@@ -59,7 +59,7 @@ impl Default for SessionOptions {
     fn default() -> Self {
         let config = default_config();
         Self {
-            session_timeout: config.session_timeout,
+            session_limits: (Duration::ZERO, Duration::MAX),
             response_limit: config.options.response_limit,
         }
     }
@@ -130,7 +130,7 @@ impl SessionModel {
     /// Like [`keeper`](Self::keeper), with other limits.
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Keeper {
         let mut config = default_config();
-        (config.session_timeout, config.options.response_limit) = (options.session_timeout, options.response_limit);
+        config.options.response_limit = options.response_limit;
         let records_process = builder.records_process();
         link.keeper(
             builder,

@@ -3,6 +3,7 @@
 mod backlog;
 mod deadlines;
 mod idle;
+mod leases;
 mod local_handoff;
 mod model;
 mod operators;

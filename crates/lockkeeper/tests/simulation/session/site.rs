@@ -46,10 +46,10 @@ impl Site {
         all.try_into().ok().unwrap()
     }
 
-    /// A process with this session timeout. It sends a heartbeat in each sixth of it.
+    /// A process whose server grants only this session timeout. It sends a heartbeat in each sixth of it.
     pub(super) async fn process_for(&self, session_timeout: Duration) -> Process {
         let options = SessionOptions {
-            session_timeout,
+            session_limits: (session_timeout, session_timeout),
             ..SessionOptions::default()
         };
         self.process_with(Keeper::builder(), options).await

@@ -96,10 +96,11 @@ impl Turn {
         Self {
             pause: one_of([Duration::ZERO, soon()]),
             wait,
-            lease: if fastrand::u8(..8) == 0 {
-                Lease::fixed(LEASE)
-            } else {
-                Lease::renewed(LEASE)
+            lease: match fastrand::u8(..8) {
+                0 => Lease::fixed(LEASE),
+                // Such a hold has another session than the others of its keeper.
+                1 => Lease::renewed(LEASE * 2 / 3),
+                _ => Lease::renewed(LEASE),
             },
             reads: fastrand::bool(),
             work: ms(one_of([0, 1, 1, fastrand::u64(..10)])),

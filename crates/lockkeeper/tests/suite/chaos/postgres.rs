@@ -31,8 +31,7 @@ struct Clients {
 
 impl Clients {
     async fn start(run: &mut Run, urls: &[String]) -> Self {
-        let seconds = SESSION_TIMEOUT.as_secs();
-        let complete = |url| format!("{url}?session-timeout={seconds}s&connect-limit=10s");
+        let complete = |url| format!("{url}?connect-limit=10s");
         let keepers = Vec::from_iter(urls.iter().map(|url| Keeper::connect_lazy(&complete(url)).unwrap()));
         keepers.iter().for_each(|keeper| run.add(keeper, 1));
         let (worker_url, mut workers) = (complete(&urls[0]), Vec::new());

@@ -38,8 +38,8 @@ pub(super) fn jobs() -> Vec<Job> {
         leases: vec![
             Lease::fixed(ms(1_000)),
             Lease::renewed(ms(1_000)),
-            Lease::default(),
-            Lease::default(),
+            Lease::renewed(SESSION_TIMEOUT),
+            Lease::renewed(SESSION_TIMEOUT),
         ],
         hold: ms(100),
         pause: ms(600),
@@ -48,7 +48,7 @@ pub(super) fn jobs() -> Vec<Job> {
     };
     // It holds for seconds, so that a fault finds it held.
     let long = Job {
-        leases: vec![Lease::default()],
+        leases: vec![Lease::renewed(SESSION_TIMEOUT)],
         hold: SESSION_TIMEOUT.mul_f64(1.5),
         ..job.doing(&[Work::Mutex], &["long"])
     };
@@ -69,7 +69,7 @@ async fn run(store: Store, faults: &[Fault]) {
     // A keeper that knows only one member cannot move, so it loses its holds with that member.
     let keepers = [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)].map(|(first, count)| {
         let url = url_from(&ensemble, first, count);
-        Keeper::connect_lazy(&format!("{url}?session-timeout={}s", SESSION_TIMEOUT.as_secs())).unwrap()
+        Keeper::connect_lazy(&url).unwrap()
     });
     keepers.iter().for_each(|keeper| run.add(keeper, 1));
     run.repeat(faults, Duration::ZERO, async |run, fault| {

@@ -15,7 +15,7 @@ const LEASE: Duration = Duration::from_secs(30);
 const LONGER: Duration = Duration::from_secs(100);
 
 async fn is_extended(stage: &Stage, keeper: &Keeper, name: &str, remaining: Duration) {
-    assert!(remaining > LEASE, "{name}: {remaining:?}");
+    stage.check_extended(remaining, LEASE);
     let found = keeper.inspect(name).await.unwrap();
     stage.check_ttl(found.holders[0].time_left, LEASE..=LONGER);
 }

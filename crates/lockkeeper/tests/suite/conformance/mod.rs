@@ -21,6 +21,7 @@ mod fenced;
 mod forced;
 mod job_lock;
 mod latch;
+mod mixed_leases;
 pub(crate) mod multi;
 mod multi_keepers;
 mod multi_leases;

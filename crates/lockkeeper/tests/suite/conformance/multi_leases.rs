@@ -59,7 +59,7 @@ async fn extending_lengthens_all(stage: Stage) {
     let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(30)));
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(90)).await.unwrap();
-    assert!(guard.remaining() > Duration::from_secs(60));
+    stage.check_extended(guard.remaining(), Duration::from_secs(60));
     for name in NAMES {
         let found = keeper.inspect(name).await.unwrap();
         stage.check_ttl(found.holders[0].time_left, Duration::from_secs(60)..);

@@ -66,9 +66,6 @@ async fn closing_keeps_its_limit_on_redis() {
 #[test(multi_thread, long = [Store::Etcd.into(), Store::ZooKeeper.into(), SessionStore::Postgres])]
 async fn closing_keeps_its_limit_on(store: SessionStore) {
     let site = Site::on(store).await;
-    let (keeper, other) = (
-        site.relayed("session-timeout=4m").await,
-        site.direct("session-timeout=4m").await,
-    );
+    let (keeper, other) = (site.relayed(crate::fixture::LASTING).await, site.keeper().await);
     closes_within_its_limit(keeper, other, 600, &site.relay).await;
 }

@@ -190,7 +190,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
 
 async fn in_sessions(store: Store) {
     let ensemble = Ensemble::shared(store).await;
-    let path = ensemble.fresh_root() + "?session-timeout=10m&connect-limit=20s";
+    let path = ensemble.fresh_root() + "?connect-limit=20s";
     let routes = join_all((0..ROUTES).map(async |_| {
         let relay = ensemble.lossy_relay(0).await;
         (ensemble.url_of(&[relay.address()]) + &path, Network::Session(relay))
@@ -221,7 +221,7 @@ async fn on_zookeeper() {
 #[test(long, multi_thread)]
 async fn on_postgres() {
     let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
-    let query = format!("?lockkeeper-schema={schema}&sslmode=disable&session-timeout=10m&connect-limit=20s");
+    let query = format!("?lockkeeper-schema={schema}&sslmode=disable&connect-limit=20s");
     let routes = join_all((0..ROUTES / 3).map(async |_| {
         let relay = server.lossy_relay().await;
         (

@@ -26,13 +26,12 @@ const LEASE: Duration = Duration::from_secs(30);
 const WATCHDOG: Duration = Duration::from_secs(10);
 
 /// The texts that a duration follows, and the shortest one that is allowed there.
-const SHORTEST: [(&str, Duration); 9] = [
+const SHORTEST: [(&str, Duration); 8] = [
     ("Lease::fixed(", LEASE),
     ("Lease::renewed(", LEASE),
     (".max_hold(", LEASE),
     ("--lease\", \"", LEASE),
     ("--lease ", LEASE),
-    ("session-timeout=", LEASE),
     ("response-limit=", Duration::from_millis(1_900)),
     ("timeout(", WATCHDOG),
     ("wait_until(", WATCHDOG),
@@ -157,7 +156,7 @@ fn each_kind_of_timed_line_is_found() {
         "assert!(began.elapsed() < SHORT);",
         "mutex.lease(Lease::fixed(SHORT));",
         "mutex.lease(Lease::renewed(length));",
-        "connect(\"?session-timeout=5s\");",
+        "connect(\"?response-limit=1s\");",
         "timeout(ms(50), call).await;",
     ] {
         assert_eq!([count("wire", line), count("timed", line)], [1, 0], "{line}");

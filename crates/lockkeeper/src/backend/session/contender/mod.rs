@@ -84,8 +84,9 @@ pub(super) struct Contender {
 
 /// Performs the steps of one owner id in order, until it has neither steps nor entries.
 pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mpsc::UnboundedReceiver<ContenderStep>) {
+    let lease = Duration::from_millis(step.lease.saturating_sub(step.extra_ms));
     loop {
-        match engine.session().await {
+        match engine.session(lease).await {
             Ok(used) => {
                 Contender::new(&engine, &step, Arc::clone(&used.session))
                     .serve(&mut steps)

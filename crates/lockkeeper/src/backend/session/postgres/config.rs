@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::postgres::{DEFAULT_SCHEMA, identifier};
 
 /// The parameters of Lockkeeper beside the common ones, in the order of the documentation.
-pub(crate) const OWN_PARAMETERS: [&str; 2] = ["session-timeout", "lockkeeper-schema"];
+pub(crate) const OWN_PARAMETERS: [&str; 1] = ["lockkeeper-schema"];
 
 /// The parameters of libpq that take effect, each with the environment variable that stands in for it.
 const LIBPQ_PARAMETERS: [(&str, &str); 14] = [
@@ -171,7 +171,7 @@ impl PostgresConfig {
         let schema = parameters.get("lockkeeper-schema").unwrap_or(DEFAULT_SCHEMA).to_owned();
         let hosts = hosts(&url, options.tls.as_mut())?;
         Ok(Self {
-            session: SessionConfig::new(hosts, parameters, options)?,
+            session: SessionConfig::new(hosts, options),
             driver,
             quoted_schema: identifier(&schema)?,
             schema,

@@ -14,7 +14,7 @@ use super::error::step_error;
 use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::SessionConfig;
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lock;
 use crate::base::pace::ReplyPace;
 use crate::connect::url::{Login, invalid};
@@ -36,6 +36,8 @@ pub(crate) struct ZooKeeperEnsemble {
     previous: Mutex<Option<HostAddress>>,
     /// How long the last search for a member took.
     pace: ReplyPace,
+    /// When the first write of a new session was last answered.
+    pub(super) last_opened: AtomicMoment,
 }
 
 /// What is needed to resume a session.
@@ -57,6 +59,7 @@ impl ZooKeeperEnsemble {
             round_trips: Arc::default(),
             previous: Mutex::default(),
             pace: ReplyPace::new(),
+            last_opened: AtomicMoment::default(),
         })
     }
 
@@ -68,10 +71,13 @@ impl ZooKeeperEnsemble {
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let (options, old_timeout) = (&self.config.options, resumed.map(|session| session.proof.timeout));
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
-        let limit = self
-            .pace
-            .limit(options.connect_limit, session_timeout)
-            .min(longest_silence);
+        // Servers that have answered before may just have become slow.
+        let limit = if lock(&self.previous).is_some() {
+            self.pace.silence_limit(options.connect_limit, session_timeout)
+        } else {
+            self.pace.limit(options.connect_limit, session_timeout)
+        };
+        let limit = limit.min(longest_silence);
         let digest = self.digest().await?;
         let started = Instant::now();
         let found = self.find_member(limit).await;
@@ -130,6 +136,9 @@ impl ZooKeeperEnsemble {
             clock: Arc::clone(&self.clock),
         };
         let connection = ZooKeeperConnection::establish(client, driver, settings, sent).await?;
+        if resumed.is_none() {
+            self.last_opened.raise(Moment::of(&*self.clock));
+        }
         tracing::debug!(address, ?tick, timeout = ?granted, "connected to ZooKeeper");
         Ok((connection, SessionIdentity { info, proof }))
     }

@@ -26,10 +26,15 @@ use std::time::Duration;
 pub(crate) use self::members::ZooKeeperEnsemble;
 use self::session::ZooKeeperSession;
 use crate::backend::session::store::{Ensemble, Session, SessionFuture};
+use crate::base::clock::Moment;
 
 impl Ensemble for ZooKeeperEnsemble {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
         Box::pin(async move { Ok(ZooKeeperSession::open(self, timeout).await? as _) })
+    }
+
+    fn last_progress(&self) -> Moment {
+        self.last_opened.get()
     }
 
     fn round_trips(&self) -> u64 {

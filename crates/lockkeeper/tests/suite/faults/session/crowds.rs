@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::Keeper;
+use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
@@ -19,12 +19,9 @@ const CALLERS: usize = 300;
 const MAX_BYTES_PER_CALLER: usize = 8_000;
 
 /// A site, a keeper whose traffic its relay counts, and a keeper for everything else.
-async fn two_keepers(store: SessionStore, more: &str) -> (Site, Keeper, Keeper) {
-    let (site, parameters) = (
-        Site::on(store).await,
-        format!("response-limit=2s&connect-limit=30s{more}"),
-    );
-    let (keeper, other) = tokio::join!(site.relayed(&parameters), site.direct(&parameters));
+async fn two_keepers(store: SessionStore) -> (Site, Keeper, Keeper) {
+    let (site, parameters) = (Site::on(store).await, "response-limit=2s&connect-limit=30s");
+    let (keeper, other) = tokio::join!(site.relayed(parameters), site.direct(parameters));
     (site, keeper, other)
 }
 
@@ -85,14 +82,14 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store, "").await;
+    let (site, keeper, other) = two_keepers(store).await;
     serve_fair_waiters(&keeper, &other, CALLERS, async || {}).await;
     assert_cheap(&site);
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store, "").await;
+    let (site, keeper, other) = two_keepers(store).await;
     let cut = async || {
         // A waiter whose first reply is lost starts again at the end of the queue. These replies come after those.
         keeper.mutex("later").lock().await.unwrap().unlock().await.unwrap();
@@ -105,7 +102,7 @@ async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionS
 /// The first writer downgrades, so that a new entry takes a position ahead of all waiters.
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn readers_do_not_each_read_the_queue(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store, "").await;
+    let (site, keeper, other) = two_keepers(store).await;
     let guard = other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     let (lock, writer) = (keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
@@ -132,7 +129,7 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
 
 #[test(multi_thread, long = Store::ALL)]
 async fn permits_do_not_each_read_all_others(store: Store) {
-    let (site, keeper, _other) = two_keepers(store.into(), "").await;
+    let (site, keeper, _other) = two_keepers(store.into()).await;
     let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
     let mut permits = Vec::new();
     for _ in 0..CALLERS {
@@ -156,8 +153,15 @@ async fn a_heartbeat_on_postgres_does_not_share_the_fate_of_other_requests() {
 }
 
 async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
-    let (site, keeper, _other) = two_keepers(store, "&session-timeout=12s").await;
-    let guard = keeper.mutex("held").lock().await.unwrap();
+    let (site, keeper, _other) = two_keepers(store).await;
+    let guard = keeper
+        .mutex("held")
+        .lease(Lease::renewed(Duration::from_secs(12)))
+        .lock()
+        .await
+        .unwrap();
+    // Only a heartbeat moves the deadline then.
+    guard.extend(crate::fixture::HOUR).await.unwrap();
     let next_heartbeat = async || {
         let mut least = guard.remaining();
         wait_until("a heartbeat", PATIENCE / 2, async || {
@@ -168,7 +172,10 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
     };
     next_heartbeat().await;
     site.relay.jam_connections_with("jammed");
-    let jammed = keeper.mutex("jammed").wait(PATIENCE);
+    let jammed = keeper
+        .mutex("jammed")
+        .lease(Lease::renewed(Duration::from_secs(12)))
+        .wait(PATIENCE);
     tokio::select! {
         result = jammed.lock() => panic!("{result:?}"),
         () = async { next_heartbeat().await; next_heartbeat().await } => {}
@@ -178,7 +185,7 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
 /// A session has only one connection, whose requests are answered in order.
 #[test(long, multi_thread)]
 async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
-    let (site, keeper, _other) = two_keepers(Store::ZooKeeper.into(), "").await;
+    let (site, keeper, _other) = two_keepers(Store::ZooKeeper.into()).await;
     keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
     site.relay.hold_requests();
     let name = |number| format!("{number:0400}");

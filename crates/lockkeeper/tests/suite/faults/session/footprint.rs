@@ -198,7 +198,6 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
         client.mkdir(&site.path("foreign"), &options).await.unwrap();
         (site, Some(client))
     };
-    // A keeper's own listing would remove expired records.
     let names = async || {
         if let Some(client) = &client {
             return children(client, &site.root).await;
@@ -209,11 +208,8 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
         let name_of = |key: &String| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
         site.etcd_keys(&prefix).iter().filter_map(name_of).collect()
     };
-    let connect = async |session_timeout: &str, records_process: bool| {
-        let url = with_parameters(
-            &site.url(),
-            &format!("connect-limit=30s&session-timeout={session_timeout}"),
-        );
+    let connect = async |records_process: bool| {
+        let url = with_parameters(&site.url(), "connect-limit=30s");
         Keeper::builder()
             .record_process(records_process)
             .connect(&url)
@@ -222,7 +218,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
     };
 
     // On ZooKeeper, the record of this process leaves an empty container.
-    let (earlier, holder) = (connect("5m", true).await, connect("5m", false).await);
+    let (earlier, holder) = (connect(true).await, connect(false).await);
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
     for (job, semaphore, seconds) in [("running", "lasting", 3_600), ("ended", "expired", 2)] {
@@ -244,10 +240,12 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
     }
     earlier.close().await;
 
-    let later = connect("4s", false).await;
     wait_until("the sweep", PATIENCE, async || {
-        // This also replaces a session that a slow machine has lost.
-        drop(later.latch("latch").try_set_count(1).await);
+        // Each of these keepers sweeps as it closes.
+        let later = connect(false).await;
+        later.latch("latch").remove().await.unwrap();
+        later.latch("latch").try_set_count(1).await.unwrap();
+        later.close().await;
         let mut names = names().await;
         names.dedup();
         let mut expected = vec!["declared", "foreign", "held", "lasting", "latch", "running"];

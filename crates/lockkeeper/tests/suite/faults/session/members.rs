@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
-use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
+use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use super::{PATIENCE, enqueue};
+use super::{PATIENCE, enqueue_for};
 
 /// A way in which one member fails.
 #[derive(Clone, Copy, Debug)]
@@ -60,19 +60,24 @@ pub(crate) fn url_from(ensemble: &Ensemble, first: usize, count: usize) -> Strin
     ensemble.url_of(&addresses[..count]) + "/locks"
 }
 
-async fn connect(url: &str, session_timeout: Duration) -> Keeper {
-    let timeout = format!("session-timeout={}ms", session_timeout.as_millis());
-    Keeper::connect(&with_parameters(url, &timeout)).await.unwrap()
+async fn connect(url: &str) -> Keeper {
+    Keeper::connect(url).await.unwrap()
 }
 
 /// Cuts off the only member that a holder knows, and returns once a waiter on the other side has the lock.
 ///
 /// Panics if the holder could still rely on its guard after the servers had ended its session.
 async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
-    let holder = connect(&url_from(ensemble, member, 1), Duration::from_secs(5)).await;
-    let other = connect(&url_from(ensemble, member + 1, 2), PATIENCE).await;
-    let first = holder.mutex("a").wait(PATIENCE).lock().await.unwrap();
-    let waiter = enqueue(&other, "a").await;
+    let holder = connect(&url_from(ensemble, member, 1)).await;
+    let other = connect(&url_from(ensemble, member + 1, 2)).await;
+    let first = holder
+        .mutex("a")
+        .lease(Lease::renewed(Duration::from_secs(5)))
+        .wait(PATIENCE)
+        .lock()
+        .await
+        .unwrap();
+    let waiter = enqueue_for(&other, "a", Lease::renewed(PATIENCE)).await;
     ensemble.isolate(member);
 
     let second = waiter.await.unwrap().unwrap();
@@ -123,9 +128,15 @@ async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (S
     for (after_leader, role) in ["the leader", "a follower"].into_iter().enumerate() {
         let member = (ensemble.leader().await + after_leader) % 3;
         let url = url_from(&ensemble, member, 3);
-        let (holder, other) = tokio::join!(connect(&url, session_timeout), connect(&url, session_timeout));
-        let first = holder.mutex("a").wait(PATIENCE).lock().await.unwrap();
-        let waiter = enqueue(&other, "a").await;
+        let (holder, other) = tokio::join!(connect(&url), connect(&url));
+        let first = holder
+            .mutex("a")
+            .lease(Lease::renewed(session_timeout))
+            .wait(PATIENCE)
+            .lock()
+            .await
+            .unwrap();
+        let waiter = enqueue_for(&other, "a", Lease::renewed(session_timeout)).await;
         let queued = other.inspect("a").await.unwrap().waiting.remove(0).owner;
 
         fault.begin(&ensemble, member);
@@ -145,7 +156,7 @@ async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (S
 async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     let ensemble = quick_to_elect(store).await;
     let url = url_from(&ensemble, 0, 3);
-    let (holder, other) = tokio::join!(connect(&url, 2 * PATIENCE), connect(&url, 2 * PATIENCE));
+    let (holder, other) = tokio::join!(connect(&url), connect(&url));
     let first = holder.mutex("a").lease(Lease::renewed(2 * PATIENCE));
     let first = first.lock().await.unwrap();
     let is_outage = |result: Result<MutexGuard, Error>| {

@@ -15,7 +15,7 @@ mod sets;
 mod token_blocks;
 mod zookeeper;
 
-use lockkeeper::{Error, Keeper, MutexGuard};
+use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{SessionStore, Store, wait_until};
 use tokio::task::JoinHandle;
 
@@ -26,8 +26,13 @@ const ZOOKEEPER: SessionStore = SessionStore::Consensus(Store::ZooKeeper);
 
 /// Starts to lock a mutex, and returns once its queue has grown.
 async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
+    enqueue_for(keeper, name, Lease::default()).await
+}
+
+/// Like [`enqueue`], in the session of another lease.
+async fn enqueue_for(keeper: &Keeper, name: &str, lease: Lease) -> JoinHandle<Result<MutexGuard, Error>> {
     let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
-    let (before, mutex) = (waiters().await, keeper.mutex(name).wait(PATIENCE));
+    let (before, mutex) = (waiters().await, keeper.mutex(name).lease(lease).wait(PATIENCE));
     let waiter = tokio::spawn(async move { mutex.lock().await });
     wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
     waiter

@@ -54,7 +54,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
 #[test(multi_thread, long = Store::ALL)]
 async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
-    let url = ensemble.fresh_url() + "?session-timeout=30s";
+    let url = ensemble.fresh_url();
     let keeper = Keeper::connect(&url).await.unwrap();
     let (lease, semaphore) = (Lease::renewed(LONG), keeper.semaphore("permits").permits(3));
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.

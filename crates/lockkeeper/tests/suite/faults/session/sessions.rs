@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use lockkeeper::{Error, HoldState};
+use lockkeeper::{Error, HoldState, Lease};
 use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
@@ -13,8 +13,15 @@ use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
 #[test(multi_thread, timed = SessionStore::ALL)]
 async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {
     let site = Site::on(store).await;
-    let (runner, observer) = (site.relayed("session-timeout=4s").await, site.keeper().await);
-    let run = runner.job_lock("a").at_least(HOUR).try_start().await.unwrap().unwrap();
+    let (runner, observer) = (site.relayed(LASTING).await, site.keeper().await);
+    let run = runner
+        .job_lock("a")
+        .lease(Lease::renewed(Duration::from_secs(4)))
+        .at_least(HOUR)
+        .try_start()
+        .await
+        .unwrap()
+        .unwrap();
     site.relay.hold();
     let has_ended = async || !observer.inspect("a").await.unwrap().is_held();
     wait_until("the end of the session", PATIENCE, has_ended).await;
@@ -24,13 +31,30 @@ async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {
     assert!(HOUR / 2 < left && left < HOUR, "{left:?}");
 }
 
+#[test(multi_thread, timed = SessionStore::ALL)]
+async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) {
+    let (site, lease) = (Site::on(store).await, Duration::from_secs(3));
+    let (holder, other) = (site.relayed(LASTING).await, site.keeper().await);
+    let long = holder.mutex("long").lease(Lease::renewed(HOUR)).lock().await.unwrap();
+    let short = holder.mutex("short").lease(Lease::renewed(lease)).lock().await.unwrap();
+    site.relay.hold();
+    let next = other.mutex("short").wait(lease + Duration::from_secs(2));
+    let _next = next.lock().await.unwrap();
+    assert!(matches!(short.state(), HoldState::Lost(_)), "two holders");
+    assert_eq!(long.state(), HoldState::Held);
+    assert!(other.inspect("long").await.unwrap().is_held(), "two holders");
+}
+
 /// No heartbeat falls into the wait, so the driver's watch must find the silence.
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     let site = Site::on(store).await;
-    let (holder, keeper) = (site.keeper().await, site.relayed("session-timeout=1h").await);
+    let (holder, keeper) = (site.keeper().await, site.relayed(LASTING).await);
     let _held = holder.mutex("a").lock().await.unwrap();
-    let mutex = keeper.mutex("a").wait(Duration::from_secs(14));
+    let mutex = keeper
+        .mutex("a")
+        .lease(Lease::renewed(HOUR))
+        .wait(Duration::from_secs(14));
     let waiter = spawn(async move { mutex.lock().await });
     has_waiters(&holder, "a", 1).await;
     // The waiter has then set its watch, and sends no further request by itself.
@@ -44,9 +68,9 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
 #[test(multi_thread, long = SessionStore::ALL.into_iter().filter(|store| matches!(store, SessionStore::Consensus(_))))]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(store: SessionStore) {
     let site = Site::on(store).await;
-    let (holder, keeper) = (site.keeper().await, site.relayed("session-timeout=4s").await);
+    let (holder, keeper) = (site.keeper().await, site.relayed(LASTING).await);
     let _held = holder.mutex("a").lock().await.unwrap();
-    let mutex = keeper.mutex("a");
+    let mutex = keeper.mutex("a").lease(Lease::renewed(Duration::from_secs(4)));
     let mut stalled = Box::pin(mutex.lock());
     assert!(poll_immediate(&mut stalled).await.is_none());
     has_waiters(&holder, "a", 1).await;

@@ -188,10 +188,7 @@ async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) 
     let (driver, name) = (subject.driver(), name("plain"));
     let access = match driver.without_session().await.unwrap() {
         Some(access) => access,
-        None => Arc::clone(&driver)
-            .open(crate::base::lease::DEFAULT_LEASE)
-            .await
-            .unwrap(),
+        None => Arc::clone(&driver).open(crate::base::lease::MAX_LEASE).await.unwrap(),
     };
     let mut change = adding(&name, "a", Role::Candidate);
     change.add[0].text = Some("web-7 é".into());

@@ -70,11 +70,7 @@ impl Subject {
                 )
             }
         };
-        Self::Real(
-            flavour,
-            with_parameters(&url, "session-timeout=1h&connect-limit=30s"),
-            relay,
-        )
+        Self::Real(flavour, with_parameters(&url, "connect-limit=30s"), relay)
     }
 
     pub(super) const fn model(&self) -> Option<&SessionModel> {
@@ -107,10 +103,7 @@ impl Subject {
         let config = |url, syntax| SessionConfig::from_url(url, syntax).unwrap();
         match self {
             Self::Model(_, network, model) => {
-                let options = SessionOptions {
-                    session_timeout: HOUR,
-                    ..SessionOptions::default()
-                };
+                let options = SessionOptions::default();
                 model.ensemble(&network.link(), options, self.clock())
             }
             Self::Real(Flavour::Etcd, url, _) => {

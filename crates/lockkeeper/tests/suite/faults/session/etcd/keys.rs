@@ -23,6 +23,10 @@ pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> 
 async fn try_lock_is_one_transaction() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [holder, other] = keepers(&server.url()).await;
+    let _sessions = (
+        open_session(&holder, Lease::default()).await,
+        open_session(&other, Lease::default()).await,
+    );
     let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
     let before = transactions().await;
     let first = holder.mutex("first").try_lock().await.unwrap();

@@ -8,6 +8,7 @@ use lockkeeper_testkit::free_address;
 use tokio::time::Instant;
 
 use super::*;
+use crate::faults::session::enqueue_for;
 use crate::fixture::PATIENCE;
 
 #[test(timed)]
@@ -16,12 +17,13 @@ async fn a_short_session_moves_past_silent_and_dead_members() {
     let (first, silent) = (server.relay(0), server.relay(0));
     silent.hold();
     let url = server.url_of(&[first.address(), silent.address(), free_address(), server.address(0)]);
-    let [keeper] = keepers(&format!("{url}{root}?session-timeout=4s")).await;
+    let [keeper] = keepers(&format!("{url}{root}")).await;
+    let lease = Lease::renewed(Duration::from_secs(4));
     let (held, wanted) = (
-        keeper.mutex("a").lock().await.unwrap(),
+        keeper.mutex("a").lease(lease).lock().await.unwrap(),
         other.mutex("b").lock().await.unwrap(),
     );
-    let waiter = enqueue(&keeper, "b").await;
+    let waiter = enqueue_for(&keeper, "b", lease).await;
     first.hold();
     wanted.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
@@ -36,8 +38,11 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let relay = server.relay(0);
     let [keeper] = keepers(&server.url_of(&[relay.address(), server.address(0)])).await;
     let transactions = async || metric(&server, &["grpc_server_handled_total", "\"Txn\""]).await;
+    // No heartbeat is due during the test.
+    let lease = Lease::renewed(Duration::from_secs(3_600));
+    open_session(&keeper, lease).await.unlock().await.unwrap();
     relay.hold_requests();
-    let mutex = keeper.mutex("a").wait(PATIENCE);
+    let mutex = keeper.mutex("a").lease(lease).wait(PATIENCE);
     let locking = tokio::spawn(async move { mutex.lock().await });
     wait_until("the transaction", PATIENCE, async || relay.held_bytes() > 150).await;
     relay.strand();
@@ -66,7 +71,7 @@ async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
 #[test(timed)]
 async fn after_an_election_all_entries_move_to_a_new_lease() {
     let server = Ensemble::start(Store::Etcd, 1).await;
-    let [keeper, other] = keepers(&(server.url() + "?session-timeout=24s")).await;
+    let [keeper, other] = keepers(&server.url()).await;
     let leadership = keeper.election("leader").candidate("me").campaign().await.unwrap();
     let mut guards = Vec::new();
     for set in ["m", "n"] {
@@ -96,7 +101,9 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relayed = async || {
         let relay = server.lossy_relay(0).await;
-        let [keeper] = keepers(&(server.url_of(&[relay.address()]) + "?session-timeout=18s")).await;
+        let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
+        // A vacant barrier keeps the session open, and sends nothing.
+        keeper.barrier(relay.address().to_string(), 1).wait().await.unwrap();
         (keeper, relay)
     };
     let (keeper, relay) = relayed().await;
@@ -104,7 +111,7 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let replies = relay.replies();
     keeper.close().await;
 
-    // The only key of each session is its process record. A hold would add replies at times of its own.
+    // A hold would add replies at times of its own.
     let all = join_all((0..replies).map(|_| relayed())).await;
     let records = stored_keys(&server, "lockkeeper_process");
     let lose_replies = || (1..).zip(&all).for_each(|(lost, (_, relay))| relay.lose_reply(lost));
@@ -127,7 +134,8 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
 async fn a_session_that_ends_during_the_move_leaves_no_lease() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
-    let [keeper] = keepers(&(server.url_of(&[relay.address()]) + "?session-timeout=30s")).await;
+    let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
+    let _session = open_session(&keeper, Lease::default()).await;
     let listed = etcdctl(&server, "lease list");
     // This request moves the keys.
     relay.hold_replies_from("lockkeeper_process");

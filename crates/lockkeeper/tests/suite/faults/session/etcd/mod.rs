@@ -10,7 +10,7 @@ mod watches;
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper};
+use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 
 use super::enqueue;
@@ -46,13 +46,14 @@ async fn shared<const N: usize>() -> (&'static Ensemble, String, [Keeper; N]) {
     (server, root, keepers)
 }
 
-/// Their sessions are [lasting](LASTING), unless the URL has a timeout.
+/// Keeps the keeper's session of this lease open, so that the next call sends only its own requests.
+async fn open_session(keeper: &Keeper, lease: Lease) -> MutexGuard {
+    let mutex = keeper.mutex(format!("session {}", fastrand::u64(..))).lease(lease);
+    mutex.lock().await.unwrap()
+}
+
 async fn keepers<const N: usize>(url: &str) -> [Keeper; N] {
-    let url = if url.contains("session-timeout") {
-        url.to_owned()
-    } else {
-        with_parameters(url, LASTING)
-    };
+    let url = with_parameters(url, LASTING);
     let connected = futures_util::future::try_join_all([&*url; N].map(Keeper::connect)).await;
     connected.unwrap().try_into().unwrap()
 }

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, State
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-use super::{PATIENCE, beating, enqueue, lock, quiet, site, try_connect};
+use super::{PATIENCE, enqueue, lock, quiet, site, try_connect};
 use crate::fixture::{soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,11 +103,10 @@ async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
     drop(database.lock_as(OWNER, "b").await.unwrap());
 }
 
-const LEASE_SECONDS: u32 = 9;
-const LEASE: Duration = Duration::from_secs(LEASE_SECONDS as u64);
+const LEASE: Duration = Duration::from_secs(9);
 
 async fn holder_behind(relay: &Relay) -> MutexGuard {
-    let keeper = beating(&url_for(SUPERUSER, relay.address()), LEASE_SECONDS).await;
+    let keeper = try_connect(&url_for(SUPERUSER, relay.address())).await.unwrap();
     keeper.mutex("a").lease(Lease::renewed(LEASE)).lock().await.unwrap()
 }
 

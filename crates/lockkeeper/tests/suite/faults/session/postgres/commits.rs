@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
 
-use super::{PATIENCE, beating, enqueue, is_busy, lock, mutex, quiet, site};
+use super::{Duration, Lease, PATIENCE, enqueue, is_busy, lock, mutex, quiet, site, try_connect};
 use crate::fixture::{soon, spawn};
 
 /// Part of each request that adds the entry of a mutex.
@@ -66,8 +66,14 @@ async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
     let (site, listener) = (site().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (url, is_silent) = (site.url_of(&[listener.local_addr().unwrap()]), AtomicBool::new(false));
     let test = async {
-        let (other, vanishing) = (quiet(&site.url()).await, beating(&url, 4).await);
-        let _call = spawn(async move { vanishing.mutex("a").lock().await });
+        let (other, vanishing) = (quiet(&site.url()).await, try_connect(&url).await.unwrap());
+        let _call = spawn(async move {
+            vanishing
+                .mutex("a")
+                .lease(Lease::renewed(Duration::from_secs(4)))
+                .lock()
+                .await
+        });
         let entries = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
         soon("the commit", site.wait_for_rows(entries, &["1"])).await;
         assert!(is_silent.load(Ordering::SeqCst));

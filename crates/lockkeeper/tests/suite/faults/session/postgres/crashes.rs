@@ -53,7 +53,7 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
 #[test(timed, multi_thread)]
 async fn a_confirmed_heartbeat_survives_a_crash() {
     let (server, relay, url) = forgetful().await;
-    let guard = lock(&beating(&url, 12).await, "a").await;
+    let guard = beating(&url, "a", 12).await;
     let first = server.sql("SELECT expires_at FROM lockkeeper.session").await.remove(0);
     next_heartbeat(&guard).await;
     relay.hold();
@@ -109,7 +109,7 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
     let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
     let (long, released) = (lock(&keeper, "long").await, lock(&keeper, "released").await);
     let waiter = enqueue(&other, "long").await;
-    let short = lock(&beating(&url, 4).await, "short").await;
+    let short = beating(&url, "short", 4).await;
     let queue = "SELECT state, token FROM lockkeeper.holders WHERE name = 'long'";
     let before = server.sql(queue).await;
     server.kill();

@@ -75,8 +75,7 @@ async fn a_waiter_gets_a_dead_holders_lock() {
 #[test(timed, multi_thread)]
 async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
     let site = site().await;
-    let bystander = beating(&site.url(), 6).await;
-    bystander.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    let _bystander = beating(&site.url(), "b", 6).await;
     site.sql("INSERT INTO lockkeeper.session VALUES (7, '1s', now())").await;
     let dead = "SELECT id FROM lockkeeper.session WHERE id = 7";
     soon("the removal", site.wait_for_rows(dead, &[])).await;
@@ -86,7 +85,7 @@ async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
 #[test(timed, multi_thread)]
 async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
     let site = site().await;
-    let guard = lock(&beating(&site.url(), 12).await, "a").await;
+    let guard = beating(&site.url(), "a", 12).await;
     // So many heartbeats would take the whole session timeout, unless they are retried sooner.
     site.sql(
         "CREATE SEQUENCE lockkeeper.attempts;

@@ -41,18 +41,24 @@ async fn try_start(url: &str) -> Result<Keeper, Error> {
     Ok(keeper)
 }
 
-/// A [started](try_start) keeper that sends no heartbeat during a test.
+/// A [started](try_start) keeper. The session of its [`mutex`] sends no heartbeat during a test.
 async fn quiet(url: &str) -> Keeper {
-    try_start(&with_parameters(url, "session-timeout=2h")).await.unwrap()
+    try_start(url).await.unwrap()
 }
 
-/// A keeper with a short session.
-async fn beating(url: &str, seconds: u32) -> Keeper {
-    let url = with_parameters(url, &format!("session-timeout={seconds}s"));
-    try_connect(&url).await.unwrap()
+/// The hold of a new keeper in a short session. Only the heartbeats move its deadline.
+async fn beating(url: &str, name: &str, seconds: u64) -> MutexGuard {
+    let lease = Lease::fixed(Duration::from_secs(seconds));
+    let guard = mutex(&try_connect(url).await.unwrap(), name)
+        .lease(lease)
+        .lock()
+        .await
+        .unwrap();
+    guard.extend(HOUR).await.unwrap();
+    guard
 }
 
-/// A mutex whose holds depend only on their session.
+/// A mutex whose lease and session outlast any test.
 fn mutex(keeper: &Keeper, name: &str) -> Mutex {
     keeper.mutex(name).lease(Lease::renewed(HOUR)).wait(PATIENCE)
 }

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
 
-use super::{PATIENCE, beating, enqueue, lock, mutex, next_heartbeat, quiet, site};
+use super::{PATIENCE, enqueue, lock, mutex, next_heartbeat, quiet, site};
 use crate::fixture::{soon, spawn};
 
 #[test(stores, multi_thread)]
@@ -76,8 +76,8 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
         join_all((0..1_000).map(async |number| lock(keeper, &format!("{start}{number}")).await)).await
     };
     let other = quiet(&site.url().replace("application_name=", "application_name=other_")).await;
-    let keeper = beating(&site.url(), 30).await;
-    let (held, wanted) = (lock_all(&keeper, "held").await, lock_all(&other, "wanted").await);
+    let keeper = quiet(&site.url()).await;
+    let (_held, wanted) = (lock_all(&keeper, "held").await, lock_all(&other, "wanted").await);
     let waiters = Vec::from_iter(wanted.iter().map(|guard| {
         let mutex = mutex(&keeper, guard.name());
         spawn(async move { mutex.lock().await })
@@ -85,7 +85,7 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     let waiting = "SELECT count(*) FROM lockkeeper.entry WHERE name LIKE 'wanted%'";
     site.wait_for_rows(waiting, &["2000"]).await;
     site.wait_for_rows(&site.listeners(), &["1"]).await;
-    next_heartbeat(&held[0]).await;
+    next_heartbeat(&keeper.mutex("beating").lock().await.unwrap()).await;
     // A connection that a slow server has made the keeper replace takes a moment to end.
     let connections = async || site.sql(&site.backends("pid", "true")).await.len();
     wait_until("four connections", PATIENCE / 2, async || connections().await <= 4).await;

@@ -7,7 +7,7 @@ mod probe;
 mod sessions;
 
 use lockkeeper::{Keeper, MutexGuard};
-use lockkeeper_testkit::{Ensemble, Store, with_parameters};
+use lockkeeper_testkit::{Ensemble, Store};
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -26,13 +26,9 @@ async fn eager_site() -> (Site, Client) {
     (site, client)
 }
 
-/// A keeper that stores nothing by itself, and whose session lasts an hour.
+/// A keeper that stores nothing by itself.
 async fn connect(url: &str) -> Keeper {
-    let (builder, url) = (
-        Keeper::builder().record_process(false),
-        with_parameters(url, "session-timeout=1h"),
-    );
-    builder.connect(&url).await.unwrap()
+    Keeper::builder().record_process(false).connect(url).await.unwrap()
 }
 
 fn spawn_waiter(keeper: &Keeper, name: &str) -> JoinHandle<MutexGuard> {

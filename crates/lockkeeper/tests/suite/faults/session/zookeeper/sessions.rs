@@ -15,9 +15,14 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
     let relays = [site.ensemble().relay(0), site.ensemble().relay(0)];
     relays[1].hold();
     let members = site.ensemble().url_of(&[relays[0].address(), relays[1].address()]);
-    let url = format!("{members}{}?session-timeout=4s", site.root);
+    let url = format!("{members}{}", site.root);
     let keeper = Keeper::connect(&url).await.unwrap();
-    let guard = keeper.mutex("a").lock().await.unwrap();
+    let guard = keeper
+        .mutex("a")
+        .lease(Lease::renewed(Duration::from_secs(4)))
+        .lock()
+        .await
+        .unwrap();
     let other = connect(&site.url()).await;
     let waiter = spawn_waiter(&other, "a");
 
@@ -36,12 +41,10 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
 #[test(stores)]
 async fn a_short_session_timeout_is_raised_to_six_ticks() {
     let site = Site::on(Store::ZooKeeper).await;
-    let keeper = Keeper::connect(&(site.url() + "?session-timeout=1m&tick=500s")).await;
-    let mutex = keeper
-        .unwrap()
-        .mutex("a")
-        .lease(Lease::renewed(Duration::from_secs(7_200)));
-    let left = mutex.lock().await.unwrap().remaining();
+    let keeper = Keeper::connect(&(site.url() + "?tick=500s")).await;
+    let guard = keeper.unwrap().mutex("a").lock().await.unwrap();
+    guard.extend(Duration::from_secs(7_200)).await.unwrap();
+    let left = guard.remaining();
     assert_eq!(left.as_secs().div_ceil(500), 6, "{left:?}");
 
     let error = Keeper::connect(&(site.url() + "?tick=1800s")).await.unwrap_err();
@@ -54,10 +57,14 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
         .tick(Duration::from_secs(1))
         .start()
         .await;
-    let keeper = Keeper::connect(&(ensemble.url() + "?session-timeout=1s"))
+    let keeper = Keeper::connect(&ensemble.url()).await.unwrap();
+    let guard = keeper
+        .mutex("a")
+        .lease(Lease::fixed(Duration::from_secs(2)))
+        .lock()
         .await
         .unwrap();
-    let guard = keeper.mutex("a").lock().await.unwrap();
+    guard.extend(Duration::from_secs(60)).await.unwrap();
     for round in 0..100 {
         sleep(Duration::from_millis(100)).await;
         // The latest heartbeat, which is less than a tick old, must not count.

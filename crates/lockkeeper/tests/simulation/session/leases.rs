@@ -1,0 +1,120 @@
+//! Each lease has its own session, so that a crash frees a lock after its lease.
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{HoldState, Lease, LossReason};
+use tokio::time::sleep;
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, ms, secs, spawn, timed};
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_crash_frees_each_kind_of_hold_after_its_own_lease(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [holder, other] = site.processes().await;
+    let lease = |seconds| Lease::renewed(secs(seconds));
+    let _long = holder.mutex("long").lease(lease(90)).lock().await.unwrap();
+    let _leader = holder.election("leader").lease(lease(3)).campaign().await.unwrap();
+    let _permit = holder
+        .semaphore("permit")
+        .permits(1)
+        .lease(lease(6))
+        .acquire()
+        .await
+        .unwrap();
+    let _reader = holder.rwlock("read").lease(lease(12)).read().await.unwrap();
+    sleep(secs(100)).await;
+    holder.link.crash();
+    let (long, leader, permit, read) = tokio::join!(
+        timed(async { drop(other.mutex("long").lock().await.unwrap()) }),
+        timed(async { drop(other.election("leader").campaign().await.unwrap()) }),
+        timed(async { drop(other.semaphore("permit").acquire().await.unwrap()) }),
+        timed(async { drop(other.rwlock("read").write().await.unwrap()) }),
+    );
+    for (took, lease) in [long.1, leader.1, permit.1, read.1]
+        .into_iter()
+        .zip([90, 3, 6, 12].map(secs))
+    {
+        assert!(
+            lease * 2 / 3 <= took && took <= lease + ROUND_TRIP * 3,
+            "{took:?} of {lease:?}"
+        );
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [crashing, other] = site.processes().await;
+    for lease in [60, 3] {
+        let barrier = crashing.barrier("a", 4).lease(secs(lease));
+        spawn(async move { drop(barrier.wait().await) });
+    }
+    sleep(secs(25)).await;
+    crashing.link.crash();
+    let (result, took) = timed(other.barrier("a", 4).wait()).await;
+    assert!(
+        result.is_err() && secs(2) <= took && took < ms(3_050),
+        "{result:?} after {took:?}"
+    );
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn the_loss_of_a_short_lease_does_not_touch_a_long_one(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let holder = site.process().await;
+    let short = holder
+        .mutex("short")
+        .lease(Lease::renewed(secs(3)))
+        .lock()
+        .await
+        .unwrap();
+    let long = holder
+        .mutex("long")
+        .lease(Lease::renewed(secs(120)))
+        .lock()
+        .await
+        .unwrap();
+    holder.link.partition_for(secs(35));
+    for _ in 0..1_500 {
+        sleep(ms(100)).await;
+        assert_eq!(long.state(), HoldState::Held);
+    }
+    assert!(matches!(short.state(), HoldState::Lost(_)));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn many_leases_share_few_sessions_and_none_gets_a_shorter_one(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [holder, other] = site.processes().await;
+    let leases = Vec::from_iter((1..60).map(|number| secs(number * number)));
+    let mut guards = Vec::new();
+    for lease in &leases {
+        let mutex = holder.mutex(format!("{lease:?}")).lease(Lease::renewed(*lease));
+        guards.push(mutex.lock().await.unwrap());
+    }
+    // Six exact ones, and those of 128, 512, 2,048 and 8,192 seconds.
+    assert_eq!(holder.link.count(&Matcher::kind(CallKind::Open)), 10);
+    holder.link.crash();
+    join_all(leases[..20].iter().map(async |&lease| {
+        let (guard, took) = timed(other.mutex(format!("{lease:?}")).lock()).await;
+        assert!(
+            guard.is_ok() && lease - ms(250) <= took && took <= lease * 4,
+            "{took:?} of {lease:?}"
+        );
+    }))
+    .await;
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [holder, other] = site.processes().await;
+    let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
+    guard.extend(secs(100)).await.unwrap();
+    assert!(guard.remaining() < secs(3));
+    let rival = other.mutex("a");
+    let ((reason, held), (next, waited)) = tokio::join!(timed(guard.lost()), timed(rival.lock()));
+    assert_eq!((reason, held.as_secs()), (LossReason::DeadlinePassed, 97));
+    assert!(next.is_ok() && held < waited, "two holders");
+}

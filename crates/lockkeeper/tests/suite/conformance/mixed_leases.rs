@@ -1,0 +1,36 @@
+//! Holds of one keeper with different leases. On stores with sessions, each of them has another session.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Lease};
+
+use super::capability::Capability;
+use super::{Stage, Stages};
+
+const SHORTER: Duration = Duration::from_secs(200);
+const LONGER: Duration = Duration::from_secs(900);
+
+#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
+async fn each_hold_has_its_own_lease_and_all_count_together(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let leases = [Lease::renewed(SHORTER), Lease::renewed(LONGER)];
+    let [short, long] = leases.map(|lease| keeper.semaphore("permits").permits(2).lease(lease));
+    let (first, second) = (short.acquire().await.unwrap(), long.acquire().await.unwrap());
+    assert!(first.remaining() < SHORTER && second.remaining() > SHORTER);
+    assert!(
+        matches!(long.try_acquire().await, Err(Error::Busy { .. })),
+        "two holders"
+    );
+    first.unlock().await.unwrap();
+    drop(long.try_acquire().await.unwrap());
+
+    let [short, long] = leases.map(|lease| keeper.rwlock("rwlock").lease(lease));
+    let (first, second) = (short.read().await.unwrap(), long.read().await.unwrap());
+    assert!(first.try_upgrade().await.is_err(), "two holders");
+    drop(second);
+    let writer = long.write().await.unwrap();
+    assert!(matches!(short.try_read().await, Err(Error::Busy { .. })), "two holders");
+    let reader = writer.downgrade().await.unwrap();
+    assert!(reader.remaining() > SHORTER);
+    drop(short.read().await.unwrap());
+}
