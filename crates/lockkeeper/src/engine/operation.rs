@@ -1,6 +1,7 @@
 //! The operations of semaphores, latches and barriers, and their results.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{InFlightRequests, Target};
 use crate::base::owner::Owner;
@@ -54,6 +55,16 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    /// The lease of a barrier's participant, if the action states it.
+    pub(crate) const fn lease(self) -> Option<Duration> {
+        match self {
+            Self::Barrier(BarrierAction::Arrive { lease, .. } | BarrierAction::Heartbeat { lease }) => {
+                Some(Duration::from_millis(lease))
+            }
+            _ => None,
+        }
+    }
+
     /// Whether a retry would change the state again, so that the result must be stored.
     pub(crate) const fn is_change(self) -> bool {
         match self {

@@ -43,6 +43,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
                 Some(Arc::clone(&steps[0].requests)),
                 Duration::from_millis(steps[0].longest),
             ),
+            Step::Operate(step) => (None, step.action.lease().unwrap_or(DEFAULT_LEASE)),
             _ => (None, DEFAULT_LEASE),
         };
         let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);

@@ -153,7 +153,8 @@ async fn a_time_limit_covers_the_queue_and_leaves_nothing_behind(family: Family)
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
     let _tries = tries(&keeper, "row", BURST);
-    sleep(ms(1)).await;
+    // The tries may first have to open their session.
+    sleep(ms(20)).await;
     let (ended, took) = timed(keeper.mutex("last").wait(ms(2_500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(2_500));
@@ -277,7 +278,8 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job_lock("job").at_least(ms(2_500)));
     drop(early.try_start().await.unwrap().unwrap());
     let _tries = tries(&keeper, "row", BURST);
-    sleep(ms(1)).await;
+    // The tries may first have to open their session.
+    sleep(ms(20)).await;
     let (started, took) = timed(late.try_start()).await;
     assert!(started.is_err() && took <= ms(2_500), "{started:?}, {took:?}");
 }

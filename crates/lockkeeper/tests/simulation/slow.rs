@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, RedisModel, SessionModel, seed};
-use lockkeeper::{HoldState, Keeper};
+use lockkeeper::{HoldState, Keeper, Lease};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{locking, ms, secs, timed};
@@ -76,4 +76,22 @@ async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
         sleep(secs(6)).await;
         drop(other.mutex("a").try_lock().await.unwrap());
     }
+}
+
+#[test(paused, model = [SlowStore::Redis])]
+async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_revocation(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    let slow = link.on(Matcher::any()).delay_requests(secs(5));
+    let guard = keeper
+        .mutex("a")
+        .lease(Lease::renewed(secs(3_600)))
+        .lock()
+        .await
+        .unwrap();
+    slow.remove();
+    link.partition_for(secs(1_900));
+    sleep(secs(1_901)).await;
+    drop(guard);
+    assert!(!keeper.close_within(secs(16)).await.timed_out);
 }

@@ -140,10 +140,10 @@ impl PostgresServer {
         format!("postgres://postgres@{}/postgres", hosts.join(","))
     }
 
-    /// Like [`url`](Self::url), with `?schema=` and a [`fresh_schema`](Self::fresh_schema).
+    /// Like [`url`](Self::url), with `?lockkeeper-schema=` and a [`fresh_schema`](Self::fresh_schema).
     #[must_use]
     pub fn fresh_url(&self) -> String {
-        format!("{}?schema={}", self.url(), Self::fresh_schema())
+        format!("{}?lockkeeper-schema={}", self.url(), Self::fresh_schema())
     }
 
     /// A name that no other caller gets, such as `test_7`.

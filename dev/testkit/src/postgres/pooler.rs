@@ -85,7 +85,7 @@ impl PgBouncer {
     /// Like [`PostgresServer::fresh_url`].
     #[must_use]
     pub fn fresh_url(&self) -> String {
-        format!("{}?schema={}", self.url(), PostgresServer::fresh_schema())
+        format!("{}?lockkeeper-schema={}", self.url(), PostgresServer::fresh_schema())
     }
 
     /// What the pooler has logged.

@@ -89,16 +89,6 @@ fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     }))
 }
 
-/// The lease of a participant, if the operation states it.
-pub(super) const fn lease_of(operation: &Operation) -> Option<Duration> {
-    match operation.action {
-        Action::Barrier(BarrierAction::Arrive { lease, .. } | BarrierAction::Heartbeat { lease }) => {
-            Some(Duration::from_millis(lease))
-        }
-        _ => None,
-    }
-}
-
 fn action_of(operation: &Operation) -> Result<BarrierAction, StepError> {
     match operation.action {
         Action::Barrier(action) => Ok(action),

@@ -5,7 +5,7 @@ use tokio::time::{sleep, timeout};
 use super::SessionEngine;
 use super::pool::SessionSlot;
 use super::store::Session;
-use super::sweep::{FIRST_SWEEP_DELAY, SWEEP_INTERVAL};
+use super::sweep::FIRST_SWEEP_DELAY;
 use crate::base::backoff::Backoff;
 
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
@@ -34,15 +34,14 @@ impl SessionEngine {
         }
     }
 
-    /// Returns once the session is idle and has left the pool. It sweeps regularly until then, and once at the end.
+    /// Returns once the session is idle and has left the pool. Until then, it sweeps whenever that is due.
     async fn retire_when_idle(&self, slot: &SessionSlot, session: &dyn Session) {
         let is_idle = || slot.closes_in(self.now()).is_zero();
-        let mut next_sweep = self.now().plus(FIRST_SWEEP_DELAY);
+        let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
         while !self.retire_if(slot, is_idle) {
             sleep(slot.closes_in(self.now())).await;
-            if (is_idle() || next_sweep <= self.now()) && self.is_alive(session) {
+            if (is_idle() || first_sweep <= self.now()) && self.is_alive(session) {
                 self.sweep_in_background(session).await;
-                next_sweep = self.now().plus(SWEEP_INTERVAL);
             }
         }
     }

@@ -216,10 +216,7 @@ impl RecordWriter {
             return Ok(true);
         }
         self.resolve().await?;
-        let lease = self
-            .queue
-            .iter()
-            .find_map(|(operation, _)| barrier::lease_of(operation));
+        let lease = self.queue.iter().find_map(|(operation, _)| operation.action.lease());
         self.lease = lease.unwrap_or(self.lease);
         let session = if self.queue.is_empty() {
             self.engine.any_session().await?
@@ -268,7 +265,7 @@ impl RecordWriter {
         let mut callers = HashSet::default();
         let is_first = |(operation, _): &QueuedOperation| {
             callers.insert(operation.idempotency_key.clone())
-                && barrier::lease_of(operation).is_none_or(|lease| lease == self.lease)
+                && operation.action.lease().is_none_or(|lease| lease == self.lease)
         };
         let (first, later): (Vec<_>, _) = self.queue.drain(..).partition(is_first);
         let batch = first.iter().map(|(operation, _)| operation.clone()).collect();

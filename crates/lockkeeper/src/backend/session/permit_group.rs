@@ -5,6 +5,7 @@
 
 use std::slice::from_ref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -21,7 +22,10 @@ use crate::base::{lock, task};
 use crate::engine::StepError;
 
 /// The changes that wait for a transaction. A name is listed while its task runs.
-pub(super) type MergeQueues = HashMap<Name, Grouping<PendingChange>>;
+pub(super) type MergeQueues = HashMap<MergeKey, Grouping<PendingChange>>;
+
+/// A name and the timeout of a session. Callers with different leases cannot share a transaction.
+type MergeKey = (Name, Duration);
 
 /// Whether a change was applied, and the name's snapshot. A change that only removes entries may get none.
 pub(super) type MergedReply = (bool, Arc<[Snapshot]>);
@@ -55,8 +59,8 @@ impl SessionEngine {
         free: usize,
     ) -> SessionFuture<'static, MergedReply> {
         let (session, (reply, committed)) = (Arc::clone(session), oneshot::channel());
-        let (name, mut queues) = (change.name.clone(), lock(&self.merge_queues));
-        let queue = queues.entry(name.clone()).or_insert_with(Grouping::new);
+        let (key, mut queues) = ((change.name.clone(), session.proof().timeout), lock(&self.merge_queues));
+        let queue = queues.entry(key.clone()).or_insert_with(Grouping::new);
         let pending = PendingChange {
             session,
             change,
@@ -64,31 +68,31 @@ impl SessionEngine {
             reply,
         };
         if queue.push(pending, 1) {
-            task::spawn(&self.runtime, self.shared().send_merged(name));
+            task::spawn(&self.runtime, self.shared().send_merged(key));
         }
         reply_of(committed)
     }
 
-    async fn send_merged(self: Arc<Self>, name: Name) {
-        while let Some(transaction) = self.next_transaction(&name) {
+    async fn send_merged(self: Arc<Self>, key: MergeKey) {
+        while let Some(transaction) = self.next_transaction(&key) {
             transaction.send().await;
             // Callers add their permits after a read. This lets all of them reach the next transaction.
             yield_now().await;
         }
     }
 
-    fn next_transaction(&self, name: &Name) -> Option<MergedTransaction> {
+    fn next_transaction(&self, key: &MergeKey) -> Option<MergedTransaction> {
         let mut queues = lock(&self.merge_queues);
-        let queue = queues.get_mut(name)?;
+        let queue = queues.get_mut(key)?;
         if !queue.keeps_sender(1) {
-            queues.remove(name);
+            queues.remove(key);
             return None;
         }
         let transaction = MergedTransaction {
             session: Arc::clone(&queue.waiting.front()?.session),
             change: NameChange {
                 may_lag: true,
-                ..NameChange::of(name)
+                ..NameChange::of(&key.0)
             },
             ids: String::new(),
             callers: Vec::new(),

@@ -36,7 +36,7 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
         Box::pin(async {})
     }
 
-    /// When the servers last answered a write within [`open`](Self::open), which may take many round trips.
+    /// When a slow server last answered a part of a call that takes several round trips.
     fn last_progress(&self) -> Moment {
         Moment::ZERO
     }
@@ -120,6 +120,11 @@ pub(crate) trait Session: NameAccess {
 
     /// Whether more than a [short queue](super::snapshot::SHORT_QUEUE) lies under a name. It reads no contents.
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool>;
+
+    /// How many names each listing reads, if the store has no pages. Otherwise 0.
+    fn count_unpaged(&self) -> SessionFuture<'_, usize> {
+        Box::pin(async { Ok(0) })
+    }
 
     /// Deletes the empty parents that Lockkeeper has created for a name. Returns whether there were any.
     fn delete_empty_parents<'a>(&'a self, _name: &'a Name) -> SessionFuture<'a, bool> {

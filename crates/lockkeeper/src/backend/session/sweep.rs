@@ -13,12 +13,13 @@ use tokio::time::{sleep, timeout};
 use super::snapshot::Entry;
 use super::store::{NameChange, Session};
 use super::{SessionEngine, record};
+use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::engine::{Cursor, StepError};
 
 pub(super) const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(30);
-pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
 /// How many names are visited concurrently.
 const NAMES_PER_ROUND: usize = 8;
@@ -31,12 +32,16 @@ const MAX_FRUITLESS_VISITS: usize = 100;
 /// The longest time by which a sweep delays the closing of a keeper. It needs about four round trips.
 const EXIT_SWEEP_LIMIT: Duration = Duration::from_millis(250);
 
+/// How many names a closing keeper lists on average, on a store without pages.
+const NAMES_PER_EXIT: usize = 1_000;
+
 /// What a keeper has stored since its last sweep, and where that sweep ended.
 #[derive(Debug, Default)]
 pub(super) struct SweepState {
     writes: usize,
     last_name: Option<Name>,
     cursor: Cursor,
+    last_sweep: Option<Moment>,
 }
 
 impl SessionEngine {
@@ -48,7 +53,14 @@ impl SessionEngine {
     }
 
     pub(super) async fn sweep_in_background(&self, session: &dyn Session) {
-        let writes = take(&mut lock(&self.sweep_state).writes);
+        let writes = {
+            let (mut state, now) = (lock(&self.sweep_state), self.now());
+            if state.writes == 0 || state.last_sweep.is_some_and(|last| now.since(last) < SWEEP_INTERVAL) {
+                return;
+            }
+            state.last_sweep = Some(now);
+            take(&mut state.writes)
+        };
         let max_fruitless = writes.saturating_mul(NAMES_PER_ROUND).min(MAX_FRUITLESS_VISITS);
         if let Err(error) = self.sweep(session, max_fruitless).await {
             tracing::debug!(?error, "cannot remove what has ended");
@@ -89,6 +101,11 @@ impl SessionEngine {
 
 /// Visits one round of names for each of the `writes`, until a round removes nothing.
 async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Result<(), StepError> {
+    // If the listing is long, only one of several processes sweeps, and does the work of them all.
+    let processes = 1 + session.count_unpaged().await? / NAMES_PER_EXIT;
+    if fastrand::usize(..processes) > 0 {
+        return Ok(());
+    }
     let (mut names, next) = session.list("", Cursor::default()).await?;
     if next.is_some() {
         // Every process would see the same first page. Earlier runs of this one have probably used similar names.
@@ -97,7 +114,10 @@ async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Resul
         names = session.list(&prefix, Cursor::default()).await?.0;
     }
     names.retain(|name| name != own.as_str());
-    for round in shuffled(&names).chunks(NAMES_PER_ROUND).take(writes) {
+    for round in shuffled(&names)
+        .chunks(NAMES_PER_ROUND)
+        .take(writes.saturating_mul(processes))
+    {
         if visit(session, round).await? == round.len() {
             break;
         }

@@ -102,13 +102,14 @@ impl WaitQueue {
         if request.budget == Budget::Try
             && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration())
         {
-            // The server's reply starts the patience of the try anew.
-            let opened = core
-                .timeout_at(started.plus(core.settings.unreachable_after), opening)
-                .await;
+            // The server's reply starts the patience of the try anew, but a job must not start after its period.
+            let patience = request.patience(&core.settings, started, now);
+            let end = started.plus(core.settings.unreachable_after).min(patience.deadline);
+            let opened = core.timeout_at(end, opening).await;
             now = core.now();
-            if let Some(Err(error)) = opened
-                && (!error.is_transient() || now >= deadline)
+            let silence = || Cause::no_reply("session", &core.settings.servers, now.since(started));
+            if let Err(error) = opened.unwrap_or_else(|| Err(StepError::none(silence())))
+                && (!error.is_transient() || now >= deadline.min(end))
             {
                 return Err(error.into_error("acquiring", &self.target));
             }

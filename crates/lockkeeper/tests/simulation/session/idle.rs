@@ -138,3 +138,14 @@ async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(fl
         assert!(left.len() <= 2, "{left:?}");
     }
 }
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_job_whose_session_opens_after_its_period_stores_nothing(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = fresh(&site);
+    process.link.set_latency(ms(900));
+    let (run, took) = timed(process.job_lock("a").at_least(secs(2)).try_start()).await;
+    assert!(run.is_err() && took == secs(2), "{run:?} after {took:?}");
+    sleep(secs(20)).await;
+    assert_eq!(process.link.count(&commits("a")), 0);
+}

@@ -118,3 +118,16 @@ async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) 
     assert_eq!((reason, held.as_secs()), (LossReason::DeadlinePassed, 97));
     assert!(next.is_ok() && held < waited, "two holders");
 }
+
+#[test(paused, model = Flavour::ALL)]
+async fn permits_of_alternating_leases_still_share_transactions(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    let handles = [30, 60].map(|lease| keeper.semaphore("s").permits(100).lease(Lease::renewed(secs(lease))));
+    let mut permits = Vec::new();
+    for handle in handles.iter().cycle().take(100) {
+        permits.push(handle.acquire().await.unwrap());
+    }
+    let (released, took) = timed(join_all(permits.into_iter().map(lockkeeper::SemaphorePermit::unlock))).await;
+    assert!(released.iter().all(Result::is_ok) && took <= ROUND_TRIP * 3, "{took:?}");
+}

@@ -27,7 +27,12 @@ async fn stopped_keeper(site: &Site) -> (Process, SteeredClock) {
     let clock = SteeredClock::running();
     clock.stop();
     let builder = Keeper::builder().clock(clock.clone());
-    (site.process_with(builder, SessionOptions::default()).await, clock)
+    // No session limits the deadline of a short lease.
+    let options = SessionOptions {
+        session_limits: (secs(30), Duration::MAX),
+        ..SessionOptions::default()
+    };
+    (site.process_with(builder, options).await, clock)
 }
 
 /// Returns the first guard of a run, with callers queued behind it. A hold that began without waiters starts no run.

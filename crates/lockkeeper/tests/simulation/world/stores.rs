@@ -32,7 +32,7 @@ impl Servers {
         let response_limit = RESPONSE_LIMIT * scenario.slowness();
         let sessions = |flavour| {
             let options = SessionOptions {
-                session_limits: (std::time::Duration::ZERO, LEASE),
+                session_limits: (Duration::ZERO, LEASE),
                 response_limit,
             };
             Self::Session(SessionModel::new(network, flavour), options)

@@ -121,8 +121,15 @@ impl EtcdClient {
             let connection = self.connection().await?;
             let _permit = self.in_flight.acquire().await;
             self.round_trips.fetch_add(1, Ordering::Relaxed);
+            let sent = Instant::now();
             let error = match self.supervise(&connection, connection.call(&request).boxed()).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    // Only a write shows that the disks are quick again.
+                    if is_write {
+                        self.reply_pace.note(sent.elapsed());
+                    }
+                    return Ok(response);
+                }
                 Err(error) if is_write => error,
                 Err(error) => StepError::none(error.cause),
             };
@@ -158,7 +165,7 @@ impl EtcdClient {
             () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
             () = sleep(limit) => Err(StepError::possible(Cause::no_reply("answer", &connection.address, limit))),
         };
-        self.reply_pace.note(sent.elapsed());
+        self.reply_pace.note_if_longer(sent.elapsed());
         if let Err(error) = &result
             && is_member_fault(error)
         {

@@ -26,7 +26,7 @@ use zookeeper_client::{Client, Connector, Error as DriverError, EventType, Multi
 use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lock;
 use crate::base::task;
 use crate::connect::ServerStream;
@@ -123,6 +123,7 @@ pub(super) struct MemberTerms {
     /// How long requests may be pending without any of them being answered.
     pub(super) silence_limit: Duration,
     pub(super) proof: Arc<SessionProof>,
+    pub(super) progress: Arc<AtomicMoment>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
@@ -276,6 +277,7 @@ impl ZooKeeperConnection {
         loop {
             sleep(NO_REPLY_AFTER).await;
             if self.claim_probe(NO_REPLY_AFTER) && client.sync("/").boxed().await.is_ok() {
+                self.terms.progress.raise(self.now());
                 lock(&self.traffic).last_reply = Instant::now();
             }
         }

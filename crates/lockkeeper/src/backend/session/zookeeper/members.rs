@@ -36,8 +36,8 @@ pub(crate) struct ZooKeeperEnsemble {
     previous: Mutex<Option<HostAddress>>,
     /// How long the last search for a member took.
     pace: ReplyPace,
-    /// When the first write of a new session was last answered.
-    pub(super) last_opened: AtomicMoment,
+    /// When a member last answered a probe behind a slow call.
+    pub(super) progress: Arc<AtomicMoment>,
 }
 
 /// What is needed to resume a session.
@@ -59,7 +59,7 @@ impl ZooKeeperEnsemble {
             round_trips: Arc::default(),
             previous: Mutex::default(),
             pace: ReplyPace::new(),
-            last_opened: AtomicMoment::default(),
+            progress: Arc::default(),
         })
     }
 
@@ -133,12 +133,10 @@ impl ZooKeeperEnsemble {
                 .silence_limit(options.response_limit, granted)
                 .min(granted / SILENCES_PER_TIMEOUT),
             proof: Arc::clone(&proof),
+            progress: Arc::clone(&self.progress),
             clock: Arc::clone(&self.clock),
         };
         let connection = ZooKeeperConnection::establish(client, driver, settings, sent).await?;
-        if resumed.is_none() {
-            self.last_opened.raise(Moment::of(&*self.clock));
-        }
         tracing::debug!(address, ?tick, timeout = ?granted, "connected to ZooKeeper");
         Ok((connection, SessionIdentity { info, proof }))
     }

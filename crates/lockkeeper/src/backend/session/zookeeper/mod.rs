@@ -34,7 +34,7 @@ impl Ensemble for ZooKeeperEnsemble {
     }
 
     fn last_progress(&self) -> Moment {
-        self.last_opened.get()
+        self.progress.get()
     }
 
     fn round_trips(&self) -> u64 {

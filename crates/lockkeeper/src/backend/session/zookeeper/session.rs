@@ -14,7 +14,7 @@ use super::containers::{CONTAINER_IDLE_TIME, CONTAINERS_PER_REQUEST};
 use super::error::DriverResult;
 use super::members::{SessionIdentity, ZooKeeperEnsemble};
 use super::read::folders_of;
-use super::tree::NodeTree;
+use super::tree::{NodeTree, or_slash};
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::lock;
@@ -185,6 +185,15 @@ impl Session for ZooKeeperSession {
         self.run(async move |client| {
             let found = client.check_stat(&self.tree.path_of(name)).await?;
             Ok(found.is_some_and(|stat| usize::try_from(stat.num_children).unwrap_or(0) > SHORT_QUEUE))
+        })
+        .boxed()
+    }
+
+    fn count_unpaged(&self) -> SessionFuture<'_, usize> {
+        self.tree.count_round_trip();
+        self.run(async move |client| {
+            let found = client.check_stat(or_slash(&self.ensemble.config.root)).await?;
+            Ok(found.map_or(0, |stat| usize::try_from(stat.num_children).unwrap_or(0)))
         })
         .boxed()
     }

@@ -56,6 +56,7 @@ async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
     let site = Site::on(Store::Etcd).await;
     let (keeper, other) = (site.keeper().await, site.keeper().await);
+    open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     wait_until("a group around the busy name", PATIENCE, async || {
         let names = new_names();
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
@@ -80,6 +81,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     let server = with_user(&["row", "lockkeeper_"]).await;
     etcdctl(&server, "auth enable");
     let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
+    open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     wait_until("a group with the forbidden name", PATIENCE, async || {
         let (before, denied) = (keeper.round_trips(), transactions_with(&server, "Denied").await);
         let mut results = try_lock_all(&keeper, &new_names()).await;
@@ -137,6 +139,7 @@ fn revisions(site: &Site) -> Vec<String> {
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     let site = Site::on(Store::Etcd).await;
     let keeper = site.relayed(LASTING).await;
+    open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     // Returns whether the lost replies included that of a group.
     let lose_grants = async || {
         let is_stuck = |stored: Vec<String>| {
@@ -171,6 +174,7 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relay = server.relay(0);
     let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
+    open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     let names = new_names();
     relay.hold_requests();
     tokio::select! {

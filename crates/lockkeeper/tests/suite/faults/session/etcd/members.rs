@@ -152,8 +152,10 @@ async fn a_session_that_ends_during_the_move_leaves_no_lease() {
 async fn the_grpc_proxy_is_refused_and_skipped() {
     let (server, root, []) = shared().await;
     let (proxy, _process) = server.grpc_proxy(0).await;
-    let url = |members: &[_]| format!("{}{root}?{LASTING}", server.url_of(members));
-    let error = Keeper::connect(&url(&[proxy])).await.unwrap_err();
+    let url = |members: &[_]| format!("{}{root}", server.url_of(members));
+    let error = Keeper::connect(&with_parameters(&url(&[proxy]), LASTING))
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
     assert!(error.to_string().contains("gRPC proxy"), "{error}");
 

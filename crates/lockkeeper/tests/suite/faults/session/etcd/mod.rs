@@ -46,7 +46,7 @@ async fn shared<const N: usize>() -> (&'static Ensemble, String, [Keeper; N]) {
     (server, root, keepers)
 }
 
-/// Keeps the keeper's session of this lease open, so that the next call sends only its own requests.
+/// Opens the keeper's session of this lease, so that the next call sends only its own requests.
 async fn open_session(keeper: &Keeper, lease: Lease) -> MutexGuard {
     let mutex = keeper.mutex(format!("session {}", fastrand::u64(..))).lease(lease);
     mutex.lock().await.unwrap()
