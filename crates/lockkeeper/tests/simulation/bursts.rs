@@ -152,9 +152,10 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
 async fn a_time_limit_covers_the_queue_and_leaves_nothing_behind(family: Family) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
+    // This opens the session of the tries.
+    let _first = join_all(tries(&keeper, "first", 1)).await;
     let _tries = tries(&keeper, "row", BURST);
-    // The tries may first have to open their session.
-    sleep(ms(20)).await;
+    sleep(ms(1)).await;
     let (ended, took) = timed(keeper.mutex("last").wait(ms(2_500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(2_500));
@@ -277,9 +278,10 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     let [keeper, other] = keepers(&network, family).await;
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job_lock("job").at_least(ms(2_500)));
     drop(early.try_start().await.unwrap().unwrap());
+    // This opens the session of the tries.
+    let _first = join_all(tries(&keeper, "first", 1)).await;
     let _tries = tries(&keeper, "row", BURST);
-    // The tries may first have to open their session.
-    sleep(ms(20)).await;
+    sleep(ms(1)).await;
     let (started, took) = timed(late.try_start()).await;
     assert!(started.is_err() && took <= ms(2_500), "{started:?}, {took:?}");
 }

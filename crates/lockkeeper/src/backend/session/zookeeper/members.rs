@@ -36,7 +36,7 @@ pub(crate) struct ZooKeeperEnsemble {
     previous: Mutex<Option<HostAddress>>,
     /// How long the last search for a member took.
     pace: ReplyPace,
-    /// When a member last answered a probe behind a slow call.
+    /// When a member last granted a session, or answered a probe behind a slow call.
     pub(super) progress: Arc<AtomicMoment>,
 }
 
@@ -100,6 +100,8 @@ impl ZooKeeperEnsemble {
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
         };
+        // The driver needs two round trips, where the probe has needed one.
+        let limit = limit.max(started.elapsed() * 3).min(longest_silence);
         let connected = timeout(limit, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, limit)))?;
         let (client, driver) = connected
@@ -120,6 +122,9 @@ impl ZooKeeperEnsemble {
 
         let granted = client.session_timeout();
         check_timeout(granted, tick)?;
+        if resumed.is_none() {
+            self.progress.raise(Moment::of(&*self.clock));
+        }
         let proof = resumed.map_or_else(
             || Arc::new(SessionProof::new(granted, sent)),
             |old| Arc::clone(&old.proof),

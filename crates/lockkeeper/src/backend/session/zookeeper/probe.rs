@@ -12,6 +12,9 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::engine::NO_REPLY_AFTER;
 
 const PASSWORD_BYTES: u32 = 16;
 
@@ -64,8 +67,8 @@ pub(super) async fn shortest_timeout(
 
     stream.write_all(&CLOSE_SESSION.map(i32::to_be_bytes).concat()).await?;
     stream.flush().await?;
-    // The server would log a warning if the client closed first.
-    drop(stream.read(&mut reply).await);
+    // The server would log a warning if the client closed first. That is not worth a slow round trip.
+    drop(timeout(NO_REPLY_AFTER, stream.read(&mut reply)).await);
     Ok(Some(Duration::from_millis(granted_ms.into())))
 }
 

@@ -48,7 +48,9 @@ async fn shared<const N: usize>() -> (&'static Ensemble, String, [Keeper; N]) {
 
 /// Opens the keeper's session of this lease, so that the next call sends only its own requests.
 async fn open_session(keeper: &Keeper, lease: Lease) -> MutexGuard {
-    let mutex = keeper.mutex(format!("session {}", fastrand::u64(..))).lease(lease);
+    let mutex = keeper
+        .mutex(format!("row of a session {}", fastrand::u64(..)))
+        .lease(lease);
     mutex.lock().await.unwrap()
 }
 

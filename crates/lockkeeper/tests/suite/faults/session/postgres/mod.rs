@@ -70,7 +70,7 @@ async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
 /// Tries the lock until the server answers, because the first attempt may use a connection that has broken.
 async fn is_busy(keeper: &Keeper, name: &str) -> bool {
     wait_until("an answer", PATIENCE, async || {
-        match keeper.mutex(name).try_lock().await {
+        match mutex(keeper, name).try_lock().await {
             Ok(guard) => guard.unlock().await.map(|_| false),
             Err(Error::Busy { .. }) => Ok(true),
             Err(error) => Err(error),
