@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, RedisModel, SessionModel, seed};
-use lockkeeper::{HoldState, Keeper};
+use lockkeeper::{HoldState, Keeper, Lease};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{locking, ms, secs, timed};
@@ -17,7 +17,7 @@ enum SlowStore {
     Session(Flavour),
 }
 
-fn stores() -> impl Iterator<Item = SlowStore> {
+fn models() -> impl Iterator<Item = SlowStore> {
     [SlowStore::Redis, SlowStore::Quorum]
         .into_iter()
         .chain(Flavour::ALL.map(SlowStore::Session))
@@ -41,7 +41,7 @@ fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2] {
     })
 }
 
-#[test(paused, model = stores())]
+#[test(paused, model = models())]
 async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
     for delays_requests in [true, false] {
         let (_seeded, network) = (seed(1), Network::new());
@@ -64,7 +64,7 @@ async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
     }
 }
 
-#[test(paused, model = stores())]
+#[test(paused, model = models())]
 async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
     for cancelled_after in (500..10_000).step_by(500).map(ms) {
         let (_seeded, network) = (seed(1), Network::new());
@@ -74,6 +74,24 @@ async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
         // The release overtakes the requests that are on their way.
         slow.remove();
         sleep(secs(6)).await;
-        other.mutex("a").try_lock().await.unwrap();
+        drop(other.mutex("a").try_lock().await.unwrap());
     }
+}
+
+#[test(paused, model = [SlowStore::Redis])]
+async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_revocation(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    let slow = link.on(Matcher::any()).delay_requests(secs(5));
+    let guard = keeper
+        .mutex("a")
+        .lease(Lease::renewed(secs(3_600)))
+        .lock()
+        .await
+        .unwrap();
+    slow.remove();
+    link.partition_for(secs(1_900));
+    sleep(secs(1_901)).await;
+    drop(guard);
+    assert!(!keeper.close_within(secs(16)).await.timed_out);
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::BoxFuture;
 
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
+use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
@@ -33,6 +34,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Ends the connections that outlive sessions, because the keeper closes.
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
+    }
+
+    /// When a slow server last answered a part of a call that takes several round trips.
+    fn last_progress(&self) -> Moment {
+        Moment::ZERO
     }
 
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
@@ -114,6 +120,11 @@ pub(crate) trait Session: NameAccess {
 
     /// Whether more than a [short queue](super::snapshot::SHORT_QUEUE) lies under a name. It reads no contents.
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool>;
+
+    /// How many names each listing reads, if the store has no pages. Otherwise 0.
+    fn count_unpaged(&self) -> SessionFuture<'_, usize> {
+        Box::pin(async { Ok(0) })
+    }
 
     /// Deletes the empty parents that Lockkeeper has created for a name. Returns whether there were any.
     fn delete_empty_parents<'a>(&'a self, _name: &'a Name) -> SessionFuture<'a, bool> {

@@ -14,7 +14,7 @@ use super::error::step_error;
 use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::SessionConfig;
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lock;
 use crate::base::pace::ReplyPace;
 use crate::connect::url::{Login, invalid};
@@ -36,6 +36,8 @@ pub(crate) struct ZooKeeperEnsemble {
     previous: Mutex<Option<HostAddress>>,
     /// How long the last search for a member took.
     pace: ReplyPace,
+    /// When a member last granted a session, or answered a probe behind a slow call.
+    pub(super) progress: Arc<AtomicMoment>,
 }
 
 /// What is needed to resume a session.
@@ -57,6 +59,7 @@ impl ZooKeeperEnsemble {
             round_trips: Arc::default(),
             previous: Mutex::default(),
             pace: ReplyPace::new(),
+            progress: Arc::default(),
         })
     }
 
@@ -68,10 +71,13 @@ impl ZooKeeperEnsemble {
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let (options, old_timeout) = (&self.config.options, resumed.map(|session| session.proof.timeout));
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
-        let limit = self
-            .pace
-            .limit(options.connect_limit, session_timeout)
-            .min(longest_silence);
+        // Servers that have answered before may just have become slow.
+        let limit = if lock(&self.previous).is_some() {
+            self.pace.silence_limit(options.connect_limit, session_timeout)
+        } else {
+            self.pace.limit(options.connect_limit, session_timeout)
+        };
+        let limit = limit.min(longest_silence);
         let digest = self.digest().await?;
         let started = Instant::now();
         let found = self.find_member(limit).await;
@@ -94,6 +100,8 @@ impl ZooKeeperEnsemble {
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
         };
+        // The driver needs two round trips, where the probe has needed one.
+        let limit = limit.max(started.elapsed() * 3).min(longest_silence);
         let connected = timeout(limit, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, limit)))?;
         let (client, driver) = connected
@@ -114,6 +122,9 @@ impl ZooKeeperEnsemble {
 
         let granted = client.session_timeout();
         check_timeout(granted, tick)?;
+        if resumed.is_none() {
+            self.progress.raise(Moment::of(&*self.clock));
+        }
         let proof = resumed.map_or_else(
             || Arc::new(SessionProof::new(granted, sent)),
             |old| Arc::clone(&old.proof),
@@ -127,6 +138,7 @@ impl ZooKeeperEnsemble {
                 .silence_limit(options.response_limit, granted)
                 .min(granted / SILENCES_PER_TIMEOUT),
             proof: Arc::clone(&proof),
+            progress: Arc::clone(&self.progress),
             clock: Arc::clone(&self.clock),
         };
         let connection = ZooKeeperConnection::establish(client, driver, settings, sent).await?;

@@ -8,7 +8,11 @@ use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, State
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
+<<<<<<< HEAD
 use super::{PATIENCE, assert_refused, beating, enqueue, lock, quiet, site, try_connect};
+=======
+use super::{PATIENCE, enqueue, lock, quiet, site, try_connect};
+>>>>>>> 06f258d89f3dcfb646b89e1112dbbe9daec18f1e
 use crate::fixture::{soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,11 +111,10 @@ async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
     drop(database.lock_as(OWNER, "b").await.unwrap());
 }
 
-const LEASE_SECONDS: u32 = 9;
-const LEASE: Duration = Duration::from_secs(LEASE_SECONDS as u64);
+const LEASE: Duration = Duration::from_secs(9);
 
 async fn holder_behind(relay: &Relay) -> MutexGuard {
-    let keeper = beating(&url_for(SUPERUSER, relay.address()), LEASE_SECONDS).await;
+    let keeper = try_connect(&url_for(SUPERUSER, relay.address())).await.unwrap();
     keeper.mutex("a").lease(Lease::renewed(LEASE)).lock().await.unwrap()
 }
 
