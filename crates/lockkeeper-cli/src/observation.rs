@@ -80,7 +80,7 @@ impl Observation {
     ///
     /// [`Error::Invalid`] if the pattern is invalid.
     pub fn new(keeper: Keeper, pattern: &str, limit: u32, every: Duration) -> Result<Self, Error> {
-        keeper.scan(pattern)?;
+        drop(keeper.scan(pattern)?);
         Ok(Self {
             keeper,
             pattern: pattern.to_owned(),

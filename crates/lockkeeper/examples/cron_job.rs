@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use croner::Cron;
-use lockkeeper::{Error, Keeper};
+use lockkeeper::{Error, JobRun, Keeper};
 
 /// Every second. Five fields work as in a crontab, such as `30 9,17 * * MON-FRI`.
 const SCHEDULE: &str = "* * * * * *";
@@ -24,8 +24,8 @@ async fn machine(keeper: &Keeper, host: &str, schedule: &Cron, start: DateTime<U
         let job = keeper.job_lock(name).at_least(Duration::from_secs(60));
         let report = |_hold| async { println!("{due}: {host} writes the report") };
         match job.run(report).await? {
-            Some(()) => runs += 1,
-            None => println!("{due}: {host} skips it"),
+            JobRun::Started(()) => runs += 1,
+            JobRun::Skipped => println!("{due}: {host} skips it"),
         }
     }
     Ok(runs)

@@ -1,30 +1,31 @@
-//! Two candidates campaign. One leads, and the other takes over when the leader stops.
+//! Two instances of a service run side by side. One leads, and the other takes over when the leader stops.
 //!
 //! Run `cargo run --example leader`. Set `REDIS_URL` to use a server.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Token};
+use lockkeeper::{Error, Keeper};
 
-static SCHEDULING: AtomicBool = AtomicBool::new(false);
+/// An instance stops after it has done the leader's work this often.
+const ROUNDS: u32 = 3;
 
-/// The work that only one process may do. Send the term with each write, as a fencing token.
-async fn schedule(host: &str, term: Token) {
-    assert!(!SCHEDULING.swap(true, Ordering::SeqCst), "two leaders");
-    println!("{host} leads in term {term}");
-    tokio::time::sleep(Duration::from_millis(500)).await;
+async fn instance(keeper: &Keeper, host: &str) -> Result<(), Error> {
+    // The candidacy campaigns in the background, and does so again after a lost term or an outage.
+    let candidacy = keeper.election("scheduler").candidate(host).stand()?;
+
+    let mut rounds = 0;
+    while rounds < ROUNDS {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        // Ask before each piece of work, and send the term with each write, as a fencing token.
+        if let Some(term) = candidacy.term() {
+            println!("{host} schedules the jobs in term {term}");
+            rounds += 1;
+        } else {
+            println!("{host} stands by");
+        }
+    }
     println!("{host} stops");
-    SCHEDULING.store(false, Ordering::SeqCst);
-}
-
-/// Leads for one term. A real service calls this in a loop, to campaign again after an error.
-async fn candidate(keeper: &Keeper, host: &str) -> Result<(), Error> {
-    println!("{host} campaigns");
-    let leadership = keeper.election("scheduler").candidate(host).campaign().await?;
-
-    // `run` cancels the work if the leadership is lost, and resigns when the work ends.
-    leadership.run(|hold| schedule(host, hold.token())).await
+    candidacy.resign().await
 }
 
 #[tokio::main]
@@ -33,6 +34,6 @@ async fn main() -> Result<(), Error> {
         Ok(url) => Keeper::connect(&url).await?,
         Err(_) => Keeper::embedded(),
     };
-    tokio::try_join!(candidate(&keeper, "web-1"), candidate(&keeper, "web-2"))?;
+    tokio::try_join!(instance(&keeper, "web-1"), instance(&keeper, "web-2"))?;
     Ok(())
 }

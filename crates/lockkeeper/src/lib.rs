@@ -117,6 +117,7 @@ mod service;
 pub use base::clock::Clock;
 pub use base::kind::ObjectKind;
 pub use base::lease::Lease;
+pub use base::per_server::PerServer;
 pub use base::process::Process;
 pub use base::token::Token;
 pub use connect::credentials::Credentials;

@@ -4,7 +4,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkeeper::{Effect, Error, HoldHandle, Keeper, MultiLock, MultiLockGuard, MutexGuard, Token, Unlocked};
+use lockkeeper::{
+    Candidacy, Effect, Error, HoldHandle, Keeper, MultiLock, MultiLockGuard, MutexGuard, Token, Unlocked,
+};
 
 use super::contention::{AcquireError, NO_PERMITS, confirm_server, explain, with_reports};
 use super::print_error;
@@ -37,6 +39,17 @@ impl Acquired {
                 }
             }),
         }
+    }
+
+    /// Returns `None` unless the candidate leads.
+    fn of_term(candidacy: Candidacy) -> Option<Self> {
+        let handle = candidacy.hold()?;
+        let owner = candidacy.owner(handle.token())?;
+        Some(Self {
+            names: vec![held_name((handle.name(), handle.token()), &owner)],
+            handle,
+            release: Box::new(move |_| Box::pin(async move { candidacy.resign().await.map(|()| Unlocked::Ended) })),
+        })
     }
 
     fn of_all(guard: MultiLockGuard) -> Self {
@@ -131,26 +144,32 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
         LockType::JobLock { layout, at_least } => {
             let job_lock = with_settings!(keeper.job_lock(first), request);
             let guard = job_lock.layout(*layout).at_least(*at_least).try_start().await?;
-            return Ok(guard.map(Acquired::of_one));
+            return Ok(guard.started().map(Acquired::of_one));
         }
         LockType::Leadership { candidate } => {
             let mut election = with_settings!(keeper.election(first), request);
             if let Some(candidate) = candidate {
                 election = election.candidate(candidate);
             }
-            return Ok(Some(Acquired::of_one(campaign(&election).await?)));
+            return first_term(election.stand()?).await.map(Some);
         }
     };
     Ok(Some(Acquired::of_all(with_settings!(all, request).lock().await?)))
 }
 
-/// Campaigns until this process is the leader. Retries after server errors, because a standby must survive an outage.
-async fn campaign(election: &lockkeeper::Election) -> Result<MutexGuard, Error> {
-    let mut retries = Retries::default();
+/// Waits until this process is the leader. It reports an outage, and fails only if retrying cannot help.
+async fn first_term(candidacy: Candidacy) -> Result<Acquired, Error> {
+    let (mut changes, mut retries) = (candidacy.clone(), Retries::default());
     loop {
-        match election.campaign().await {
-            Err(error) if error.is_retryable() && !error.is_contention() => retries.wait_after(&error, None).await,
-            outcome => return outcome,
+        let changed = tokio::select! {
+            changed = changes.changed() => changed,
+            error = candidacy.next_error() => Err(error),
+        };
+        match changed.map(|_| Acquired::of_term(candidacy.clone())) {
+            Ok(Some(acquired)) => return Ok(acquired),
+            Ok(None) => {}
+            Err(error) if error.is_retryable() => retries.report(&error),
+            Err(error) => return Err(error),
         }
     }
 }

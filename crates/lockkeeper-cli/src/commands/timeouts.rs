@@ -24,13 +24,18 @@ pub(super) const SEND_TIMEOUT: Duration = Duration::from_millis(10);
 pub(super) struct Retries(Option<String>);
 
 impl Retries {
-    /// Prints the error unless it is a repeat, then pauses for no longer than `left`.
-    pub(super) async fn wait_after(&mut self, error: &Error, left: Option<Duration>) {
+    /// Prints the error unless it is a repeat.
+    pub(super) fn report(&mut self, error: &Error) {
         let message = error.to_string();
         if self.0.as_ref() != Some(&message) {
             print_error(format_args!("{message}; retrying"));
             self.0 = Some(message);
         }
+    }
+
+    /// Reports the error, then pauses for no longer than `left`.
+    pub(super) async fn wait_after(&mut self, error: &Error, left: Option<Duration>) {
+        self.report(error);
         sleep(RETRY_PAUSE.min(left.unwrap_or(RETRY_PAUSE))).await;
     }
 }

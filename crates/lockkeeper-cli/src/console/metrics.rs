@@ -93,7 +93,7 @@ impl Metrics {
             patterns.insert(arguments.pattern.clone());
         }
         for pattern in &patterns {
-            keeper.scan(pattern)?;
+            drop(keeper.scan(pattern)?);
         }
         Ok(Arc::new(Self {
             keeper: keeper.clone(),

@@ -155,7 +155,7 @@ impl Console {
         if chosen.as_ref().is_some_and(|token| token.len() < MIN_SECRET_LENGTH) {
             return Err(ConsoleError::Short(CONSOLE_TOKEN_VARIABLE));
         }
-        keeper.scan(&arguments.pattern)?;
+        drop(keeper.scan(&arguments.pattern)?);
         // In a build without TLS, the argument check has already refused these options.
         let handshake: Option<Handshake> = match (&arguments.tls_cert, &arguments.tls_key) {
             #[cfg(feature = "tls")]

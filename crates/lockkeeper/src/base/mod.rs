@@ -7,6 +7,7 @@ pub(crate) mod lease;
 pub(crate) mod name;
 pub(crate) mod owner;
 pub(crate) mod pattern;
+pub(crate) mod per_server;
 pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod task;

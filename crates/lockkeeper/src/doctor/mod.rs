@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use self::report::{Diagnosis, Findings};
 use self::trials::TrialPlan;
 use crate::base::name::Name;
+use crate::base::per_server::PerServer;
 use crate::base::process::ProcessId;
 use crate::error::Error;
 use crate::keeper::{KeeperBuilder, StoreUrl};
@@ -47,8 +48,8 @@ impl KeeperBuilder {
     /// }
     /// # Ok(()) }
     /// ```
-    pub async fn diagnose(self, url: &str, name: Option<&str>) -> Result<Vec<Diagnosis>, Error> {
-        diagnose(self, url, name).await
+    pub async fn diagnose(self, url: &str, name: Option<&str>) -> Result<PerServer<Diagnosis>, Error> {
+        diagnose(self, url, name).await.map(PerServer)
     }
 }
 

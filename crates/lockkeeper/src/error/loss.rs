@@ -24,6 +24,9 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
+    /// The hold was a term of a [`Candidacy`](crate::Candidacy), which has resigned.
+    #[error("the candidate has resigned")]
+    Resigned,
 }
 
 /// Defines each reason's label, and the list of all labels.
@@ -51,4 +54,5 @@ labels! {
     MaxHoldReached => "max_hold",
     Forked => "forked",
     KeeperClosed => "closed",
+    Resigned => "resigned",
 }

@@ -45,7 +45,7 @@ impl KeeperBuilder {
         self.settings.response_limit = response_limit;
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
-        Keeper::new(core, None, self.flush)
+        Keeper::new(core, None)
     }
 }
 

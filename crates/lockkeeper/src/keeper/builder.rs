@@ -29,7 +29,6 @@ use crate::service::{HandoffBudget, Settings};
 pub struct KeeperBuilder {
     pub(super) settings: Settings,
     pub(super) clock: Option<Arc<dyn Clock>>,
-    pub(super) flush: Option<Duration>,
     password: Option<Credentials>,
     credentials: Option<Arc<CredentialsSource>>,
     /// Chosen when connecting, because a builder can be cloned.
@@ -87,12 +86,13 @@ impl KeeperBuilder {
         self
     }
 
-    /// Makes dropping the keeper's last clone wait for pending releases.
+    /// Sets how long the release of a dropped guard may delay the exit of the process. The default is 1 second.
     ///
-    /// The drop blocks for up to `limit`. Without this setting, a lock whose guard is dropped just before the process
-    /// exits may stay held until its lease or session expires.
-    pub const fn flush_on_drop(mut self, limit: Duration) -> Self {
-        self.flush = Some(limit);
+    /// The time counts from the drop, and the wait ends with the server's reply. The value is capped at an hour. With
+    /// zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
+    /// [guide](crate::guide::cancellation#process-exit) says which thread waits.
+    pub fn flush_limit(mut self, limit: Duration) -> Self {
+        self.settings.flush_limit = limit.min(Duration::from_secs(60 * 60));
         self
     }
 

@@ -1,4 +1,4 @@
-//! Closing a keeper, and flushing its releases on drop.
+//! Closing a keeper.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,6 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use super::Keeper;
 use crate::base::task;
 use crate::service::Core;
-use crate::service::in_flight::TaskCount;
 use crate::service::wait_queue::{ClosingQueue, ReleaseOutcome};
 
 /// The result of [`Keeper::close`].
@@ -110,6 +109,8 @@ impl Keeper {
                 OptionFuture::from(left).await
             };
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
+            // The caller has chosen how long to wait, so the exit of the process must not wait again.
+            core.flush.give_up();
             // A name can have several queues, and is freed only if none of them is unconfirmed.
             let mut outcomes = BTreeMap::new();
             for queue in &closing {
@@ -136,26 +137,4 @@ async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
     }
     core.barrier_waits.settled().await;
     core.revocations.settled().await;
-}
-
-/// Blocks the thread that drops the last handle until pending releases are sent.
-#[derive(Debug)]
-pub(super) struct FlushOnDrop {
-    revocations: Arc<TaskCount>,
-    limit: Duration,
-}
-
-impl FlushOnDrop {
-    pub(super) fn new(core: &Arc<Core>, limit: Duration) -> Self {
-        Self {
-            revocations: Arc::clone(&core.revocations),
-            limit,
-        }
-    }
-}
-
-impl Drop for FlushOnDrop {
-    fn drop(&mut self) {
-        self.revocations.wait_blocking(self.limit);
-    }
 }

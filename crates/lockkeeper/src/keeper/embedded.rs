@@ -24,7 +24,7 @@ impl KeeperBuilder {
             Some(clock) => EmbeddedEngine::on(clock),
             None => EmbeddedEngine::new(),
         };
-        Keeper::on_embedded(Arc::new(engine), self.settings, self.flush)
+        Keeper::on_embedded(Arc::new(engine), self.settings)
     }
 }
 
@@ -63,10 +63,10 @@ impl Keeper {
     #[must_use]
     pub fn embedded_peer(&self) -> Option<Self> {
         let engine = self.embedded.clone()?;
-        Some(Self::on_embedded(engine, self.core.settings.clone(), None))
+        Some(Self::on_embedded(engine, self.core.settings.clone()))
     }
 
-    fn on_embedded(engine: Arc<EmbeddedEngine>, mut settings: Settings, flush: Option<Duration>) -> Self {
+    fn on_embedded(engine: Arc<EmbeddedEngine>, mut settings: Settings) -> Self {
         let manual_clock = ManualClock::of(&**engine.clock());
         if manual_clock.is_some() {
             // A test does not know of these pauses, so it would not advance the clock past them.
@@ -89,7 +89,7 @@ impl Keeper {
         if let Some(clock) = manual_clock {
             clock.add_core(&core);
         }
-        Self::new(core, Some(engine), flush)
+        Self::new(core, Some(engine))
     }
 }
 

@@ -20,13 +20,11 @@ mod stats;
 mod url;
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use closing::FlushOnDrop;
 
 use crate::backend::embedded::EmbeddedEngine;
 use crate::error::Error;
 use crate::service::Core;
+use crate::service::flush::FlushOnDrop;
 pub use builder::KeeperBuilder;
 pub use closing::CloseReport;
 pub use manual_clock::ManualClock;
@@ -52,8 +50,7 @@ pub struct Keeper {
     pub(crate) core: Arc<Core>,
     /// The embedded engine, which other keepers may share.
     embedded: Option<Arc<EmbeddedEngine>>,
-    /// Dropped after the core, whose end may start a last request.
-    _flush: Option<Arc<FlushOnDrop>>,
+    _flush: Arc<FlushOnDrop>,
     /// Optimistic updates, which need a single Redis master.
     #[cfg(feature = "redis")]
     optimistic: Option<crate::redis::Updates>,
@@ -94,9 +91,9 @@ impl Keeper {
         KeeperBuilder::default()
     }
 
-    fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedEngine>>, flush: Option<Duration>) -> Self {
+    fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedEngine>>) -> Self {
         Self {
-            _flush: flush.map(|limit| Arc::new(FlushOnDrop::new(&core, limit))),
+            _flush: Arc::new(FlushOnDrop(Arc::clone(&core.flush))),
             core,
             embedded,
             #[cfg(feature = "redis")]

@@ -7,6 +7,7 @@ use crate::backend::quorum::QuorumEngine;
 use crate::backend::redis::cluster::ClusterEngine;
 use crate::backend::redis::optimistic::Updates;
 use crate::backend::redis::{Deployment, RedisEngine, load_scripts};
+use crate::base::per_server::PerServer;
 use crate::connect::url::{invalid, store_of};
 use crate::engine::Engine;
 use crate::error::Error;
@@ -61,11 +62,13 @@ impl KeeperBuilder {
     /// }
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn load_scripts(self, url: &str) -> Result<Vec<(String, Result<(), Error>)>, Error> {
+    pub async fn load_scripts(self, url: &str) -> Result<PerServer<(String, Result<(), Error>)>, Error> {
         if store_of(url)? != "redis" {
             return Err(invalid("only Redis and Valkey run scripts; the other stores need none"));
         }
-        load_scripts(self.redis_deployment(Deployment::from_url(url)?)?).await
+        load_scripts(self.redis_deployment(Deployment::from_url(url)?)?)
+            .await
+            .map(PerServer)
     }
 
     /// Adds the builder's settings to each node, and checks the result.

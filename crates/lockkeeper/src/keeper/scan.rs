@@ -17,6 +17,7 @@ const MAX_CONCURRENT_INSPECTIONS: usize = 16;
 
 /// An async iterator over locks and synchronizers, created by [`Keeper::scan`].
 #[derive(Debug)]
+#[must_use = "a scan does nothing until `next` is called"]
 pub struct Scan {
     keeper: Keeper,
     /// Matches stored names, so it starts with the keeper's prefix.

@@ -168,7 +168,7 @@ impl JobLock {
         T: Send + 'static,
         E: From<Error> + Send + 'static,
     {
-        match self.try_start().await? {
+        match self.try_start().await?.started() {
             Some(guard) => guard.carry(work).await.map(Some),
             None => Ok(None),
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use super::candidacy::Candidacy;
 use super::mutex::MutexGuard;
 use super::options::{Options, QueueRef, hold_options};
 use crate::base::kind::ObjectKind;
@@ -15,7 +16,7 @@ use crate::base::token::Token;
 use crate::engine::{Busy, ELECTION, Inspect, Lane};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::attempt::Request;
+use crate::service::attempt::{Budget, Request};
 use crate::service::outage::Patience;
 use crate::service::retry::ask_until;
 use crate::service::wait_queue::WaitQueue;
@@ -26,7 +27,8 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 
 /// An election of one leader among several processes.
 ///
-/// A candidate calls [`campaign`](Self::campaign), and then leads until it releases its guard or its deadline passes.
+/// A service that keeps running calls [`stand`](Self::stand) once, and then asks whether it leads. For a single term,
+/// a candidate calls [`campaign`](Self::campaign), and then leads until it releases its guard or its deadline passes.
 /// The guard's token is the number of the *term*, which is higher than all earlier ones. Any client can read the
 /// current [`leader`](Self::leader) or [`observe`](Self::observe) changes.
 ///
@@ -103,6 +105,19 @@ impl Election {
 
     hold_options!();
 
+    /// Starts to campaign in the background, for one term after another, and returns at once.
+    ///
+    /// The [wait limit](Self::wait) does not apply. [`Candidacy`] has an example.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for the name, the candidate or the lease, [`Error::Unsupported`] on a quorum, and
+    /// [`Error::Closed`]. The candidacy retries after all errors of the server.
+    pub fn stand(&self) -> Result<Candidacy, Error> {
+        let (request, queue) = (self.options.request(Budget::of_wait(None))?, self.checked_queue()?);
+        queue.core.check(&queue.target)?;
+        Ok(Candidacy::start(queue, request))
+    }
+
     /// Waits until this candidate is the leader. To resign, release the guard.
     ///
     /// # Errors
@@ -160,11 +175,13 @@ impl Election {
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<'_, Result<MutexGuard, Error>> {
-        Box::pin(async move {
-            let candidate = self.options.candidate.as_deref().unwrap_or_default();
-            Error::check_length("candidate", candidate, MAX_CANDIDATE_BYTES)?;
-            Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
-        })
+        Box::pin(async move { Ok(MutexGuard(self.checked_queue()?.acquire(&request).await?)) })
+    }
+
+    fn checked_queue(&self) -> Result<&Arc<WaitQueue>, Error> {
+        let candidate = self.options.candidate.as_deref().unwrap_or_default();
+        Error::check_length("candidate", candidate, MAX_CANDIDATE_BYTES)?;
+        self.queue.get()
     }
 }
 

@@ -47,6 +47,18 @@ impl HoldHandle {
         }
     }
 
+    /// The view of a candidacy's term.
+    pub(super) fn of_term(inner: &Arc<GuardInner>) -> Self {
+        let view = HoldView {
+            is_term: true,
+            ..HoldView::of(inner)
+        };
+        Self {
+            holds: [view].into(),
+            ..Self::new(inner)
+        }
+    }
+
     /// The view of a multi lock.
     pub(super) fn of_all(guards: &[Arc<GuardInner>]) -> Self {
         let named = |guard: &Arc<GuardInner>| (guard.hold.target().name.clone(), guard.token);
@@ -111,7 +123,8 @@ impl HoldHandle {
 
     /// Completes when the hold is lost, at the deadline at the latest.
     ///
-    /// It never completes if the lock is released normally. The future is cancel safe.
+    /// It never completes if the lock is released normally, except for the [term of a candidacy](crate::Candidacy::hold).
+    /// The future is cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
         let holds = Arc::clone(&self.holds);
         async move {
@@ -141,6 +154,8 @@ struct HoldView {
     inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
+    /// Whether a candidacy owns the guard. The work then does not control the release, and must learn of it.
+    is_term: bool,
 }
 
 impl HoldView {
@@ -149,6 +164,7 @@ impl HoldView {
             inner: Arc::downgrade(inner),
             hold: Arc::clone(&inner.hold),
             core: Arc::clone(inner.core()),
+            is_term: false,
         }
     }
 
@@ -161,6 +177,8 @@ impl HoldView {
 
     fn state(&self) -> HoldState {
         match self.hold.state_here(self.core.now()) {
+            HoldState::Lost(_) if self.is_term && self.hold.is_released() => HoldState::Lost(LossReason::Resigned),
+            state if self.is_term => state,
             // After a local hand-off the hold is still valid, but it belongs to the next caller.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
@@ -176,11 +194,8 @@ impl HoldView {
         loop {
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
-            if self.is_released() {
-                return None;
-            }
-            if let HoldState::Lost(reason) = self.hold.state_here(self.core.now()) {
-                return (!self.is_released()).then_some(reason);
+            if let HoldState::Lost(reason) = self.state() {
+                return (self.is_term || !self.is_released()).then_some(reason);
             }
             tokio::select! {
                 biased;

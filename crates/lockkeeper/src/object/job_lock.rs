@@ -17,8 +17,8 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// A lock that runs a scheduled job at most once per period, across processes.
 ///
-/// A caller gets `None` while another run is in progress, or if the last run started too recently. This is not an
-/// error: another process has done the job for this period.
+/// A caller gets [`JobRun::Skipped`] while another run is in progress, or if the last run started too recently. This
+/// is not an error: another process has done the job for this period.
 ///
 /// - [`at_least`](Self::at_least) is the *period*: the minimum interval between the starts of two runs. The server
 ///   stores it before the caller gets its guard, so it does not depend on how the run ends.
@@ -44,6 +44,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
+/// use lockkeeper::JobRun;
 /// use std::time::Duration;
 ///
 /// let keeper = lockkeeper::Keeper::embedded();
@@ -52,8 +53,8 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///     .at_least(Duration::from_secs(55 * 60))
 ///     .at_most(Duration::from_secs(10 * 60));
 /// match hourly.run(|_| async { /* send them */ }).await? {
-///     Some(()) => println!("sent"),
-///     None => println!("another process ran the job this hour"),
+///     JobRun::Started(()) => println!("sent"),
+///     JobRun::Skipped => println!("another process ran the job this hour"),
 /// }
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
@@ -65,6 +66,60 @@ pub struct JobLock {
     queue: QueueRef,
 }
 
+/// Whether this caller got the run of a [`JobLock`].
+///
+/// Unlike an `Option`, it must be used, because it contains the run's guard or the work's own result.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// let job = lockkeeper::Keeper::embedded().job_lock("import");
+/// // The first `?` is for the lock, and the second is for the work.
+/// let rows = job.run(async |_hold| "12".parse::<u32>()).await?.into_result()?;
+/// assert_eq!(rows, Some(12));
+/// # Ok::<(), Box<dyn std::error::Error>>(()) }).unwrap();
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "the job may have been skipped or have failed; match on this, or call `started` or `into_result`"]
+pub enum JobRun<T> {
+    /// This caller got the run. The value is the guard from `try_start`, or the work's output from `run`.
+    Started(T),
+    /// Another run is in progress, or its cooldown has not ended.
+    Skipped,
+}
+
+impl<T> JobRun<T> {
+    /// The guard or the work's output, or `None` if the job was skipped.
+    #[must_use = "this is the run's guard, or the work's own result"]
+    pub fn started(self) -> Option<T> {
+        match self {
+            Self::Started(value) => Some(value),
+            Self::Skipped => None,
+        }
+    }
+
+    /// Whether this caller got the run.
+    #[must_use]
+    pub const fn is_started(&self) -> bool {
+        matches!(self, Self::Started(_))
+    }
+
+    /// Whether the job was left to another run.
+    #[must_use]
+    pub const fn is_skipped(&self) -> bool {
+        !self.is_started()
+    }
+}
+
+impl<T, E> JobRun<Result<T, E>> {
+    /// The value of work that has succeeded, or `None` if the job was skipped.
+    ///
+    /// # Errors
+    /// The work's own error.
+    pub fn into_result(self) -> Result<Option<T>, E> {
+        self.started().transpose()
+    }
+}
+
 impl Keeper {
     /// Returns a handle to the job lock `name`, for a job that runs at most once per period.
     ///
@@ -74,8 +129,8 @@ impl Keeper {
     ///
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let nightly = keeper.job_lock("nightly-report").at_least(Duration::from_secs(20 * 3600));
-    /// assert!(nightly.run(|_| async { "written" }).await?.is_some());
-    /// assert!(nightly.run(|_| async { "twice" }).await?.is_none());
+    /// assert!(nightly.run(|_| async { "written" }).await?.is_started());
+    /// assert!(nightly.run(|_| async { "twice" }).await?.is_skipped());
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn job_lock(&self, name: impl AsRef<str>) -> JobLock {
@@ -121,7 +176,7 @@ impl JobLock {
 
     /// Starts a run, which lasts until the guard is released.
     ///
-    /// Returns `None` if another run is in progress or its cooldown has not ended.
+    /// Returns [`JobRun::Skipped`] if another run is in progress or its cooldown has not ended.
     ///
     /// Releasing or dropping the guard starts the cooldown, for which [`unlock`](MutexGuard::unlock) returns
     /// [`Unlocked::Cooldown`](crate::Unlocked::Cooldown). [`abandon`](MutexGuard::abandon) ends the run without one.
@@ -133,7 +188,7 @@ impl JobLock {
     /// that is shorter. The first request always gets the usual time for its reply.
     ///
     /// A request whose reply was lost may have been granted. The call revokes it before it believes a refusal, so
-    /// `None` can take a few seconds after an outage.
+    /// skipping can take a few seconds after an outage.
     ///
     /// # Errors
     /// - [`Error::Unreachable`] if the server does not reply. This says nothing about other runs.
@@ -144,11 +199,11 @@ impl JobLock {
     /// # Cancelling
     /// A late grant is revoked in the background, together with its period. The period stays if the process exits
     /// before the server has replied.
-    pub async fn try_start(&self) -> Result<Option<MutexGuard>, Error> {
+    pub async fn try_start(&self) -> Result<JobRun<MutexGuard>, Error> {
         self.acquire().await
     }
 
-    fn acquire(&self) -> BoxFuture<'_, Result<Option<MutexGuard>, Error>> {
+    fn acquire(&self) -> BoxFuture<'_, Result<JobRun<MutexGuard>, Error>> {
         Box::pin(async move {
             if self.options.period > MAX_COOLDOWN {
                 return Err(too_long(self.options.period, MAX_COOLDOWN));
@@ -165,17 +220,18 @@ impl JobLock {
                     inner.hold.keep_period(true);
                     // A keeper that closed just before may have revoked the period, so this run must not start.
                     (inner.core().check_open()).inspect_err(|_| inner.hold.keep_period(false))?;
-                    Ok(Some(MutexGuard(inner)))
+                    Ok(JobRun::Started(MutexGuard(inner)))
                 }
-                Err(error) if error.is_contention() => Ok(None),
+                Err(error) if error.is_contention() => Ok(JobRun::Skipped),
                 Err(error) => Err(error),
             }
         })
     }
 
-    /// Runs `work`, or returns `None` during another run or its cooldown.
+    /// Runs `work`, or skips it during another run or its cooldown.
     ///
-    /// As with [`Mutex::run`](crate::Mutex::run), the work is cancelled if the hold is lost.
+    /// As with [`Mutex::run`](crate::Mutex::run), the work is cancelled if the hold is lost. If the work returns a
+    /// `Result`, [`JobRun::into_result`] gives you its error.
     ///
     /// # Errors
     /// - The errors of [`try_start`](Self::try_start). The work has not started in that case.
@@ -183,10 +239,10 @@ impl JobLock {
     ///
     /// # Cancelling
     /// The work is dropped. The period applies anyway.
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<Option<F::Output>, Error> {
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<JobRun<F::Output>, Error> {
         match self.try_start().await? {
-            Some(guard) => guard.run(work).await.map(Some),
-            None => Ok(None),
+            JobRun::Started(guard) => guard.run(work).await.map(JobRun::Started),
+            JobRun::Skipped => Ok(JobRun::Skipped),
         }
     }
 }

@@ -213,8 +213,8 @@ impl Mutex {
 /// The guard owns the lock, and is not tied to a thread or task. You can send it to another task and release it there.
 ///
 /// **Dropping** never blocks or panics, and needs no runtime. The lock is handed off to the next local waiter or
-/// released in the background. To wait for the release, call [`unlock`](Self::unlock). If the process exits right after
-/// the drop, the lock may stay held until its lease expires. [`Keeper::close`](crate::Keeper::close) prevents that.
+/// released in the background. To wait for the release, call [`unlock`](Self::unlock). If `main` returns right after the
+/// drop, the process [waits briefly](crate::guide::cancellation#process-exit) for the release.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -65,6 +65,11 @@ impl Executor {
         executor
     }
 
+    /// Whether requests go to a server, and do so even while the caller's thread is blocked.
+    pub(super) const fn sends_from_own_thread(&self) -> bool {
+        self.stop.is_some() && !self.is_eager
+    }
+
     /// A tokio timer. Outside a runtime, this executor drives it.
     pub(crate) fn sleep(&self, span: Duration) -> Sleep {
         let _context = Handle::try_current().is_err().then(|| self.handle.enter());

@@ -1,9 +1,8 @@
 //! Tracks unfinished work, so that later calls and a closing keeper can wait for it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, SetOnce};
 
@@ -106,10 +105,6 @@ impl Drop for PendingRelease {
 pub(crate) struct TaskCount {
     count: Mutex<usize>,
     idle: Notify,
-    /// Like `idle`, for threads that wait without a runtime.
-    idle_blocking: Condvar,
-    /// Whether a thread has ever waited there. Notifying a `Condvar` is a system call even without waiters.
-    has_blocked: AtomicBool,
 }
 
 impl TaskCount {
@@ -123,22 +118,12 @@ impl TaskCount {
             if *count == 0 {
                 drop(count);
                 tasks.idle.notify_waiters();
-                if tasks.has_blocked.load(Ordering::Acquire) {
-                    tasks.idle_blocking.notify_all();
-                }
             }
         })
     }
 
     pub(crate) fn running(&self) -> usize {
         *lock(&self.count)
-    }
-
-    /// Blocks the thread until no task is running, at most for `limit`.
-    pub(crate) fn wait_blocking(&self, limit: Duration) {
-        let count = lock(&self.count);
-        self.has_blocked.store(true, Ordering::Release);
-        drop(self.idle_blocking.wait_timeout_while(count, limit, |count| *count > 0));
     }
 
     /// Waits until no task is running.

@@ -7,6 +7,7 @@
 pub(crate) mod attempt;
 pub(crate) mod barrier;
 pub(crate) mod executor;
+pub(crate) mod flush;
 pub(crate) mod hold;
 mod holder_lookup;
 pub(crate) mod in_flight;
@@ -32,6 +33,7 @@ use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
 
 use self::executor::Executor;
+use self::flush::Flush;
 use self::holder_lookup::HolderLookup;
 use self::in_flight::{InFlightReleases, TaskCount};
 use self::meters::Meters;
@@ -63,10 +65,11 @@ pub(crate) struct Core {
     pub(crate) executor: Executor,
     pub(crate) queues: QueueRegistry,
     pub(crate) renewal: Arc<Renewal>,
-    /// The background tasks that are revoking an owner id, leaving a barrier or leaving the server.
+    /// The background tasks that are revoking an owner id or leaving a barrier.
     pub(crate) revocations: Arc<TaskCount>,
     /// The heartbeat tasks of barrier participants. They leave their barriers when the keeper closes.
     pub(crate) barrier_waits: Arc<TaskCount>,
+    pub(crate) flush: Arc<Flush>,
     pub(crate) own_record: Arc<OwnRecord>,
     process_cache: Mutex<ProcessCache>,
     holder_lookups: Mutex<Vec<HolderLookup>>,
@@ -122,6 +125,8 @@ pub(crate) struct Settings {
     pub(crate) response_limit: Duration,
     /// How long a call without its own time limit retries an unreachable server.
     pub(crate) unreachable_after: Duration,
+    /// How long a background release may delay the exit of the process.
+    pub(crate) flush_limit: Duration,
     pub(crate) handoff: HandoffBudget,
     /// How long a guard is reserved for a caller whose future is not polled.
     pub(crate) pickup_timeout: Duration,
@@ -175,6 +180,7 @@ impl Default for Settings {
             servers: "the embedded engine".to_owned(),
             response_limit: Duration::from_secs(2),
             unreachable_after: Duration::from_secs(10),
+            flush_limit: Duration::from_secs(1),
             handoff: HandoffBudget::default(),
             pickup_timeout: Duration::from_secs(1),
             fair_grace: Duration::from_secs(5),
@@ -203,7 +209,13 @@ impl Core {
         settings: Settings,
     ) -> Arc<Self> {
         let traffic = Arc::default();
+        let flush_limit = if executor.sends_from_own_thread() {
+            settings.flush_limit
+        } else {
+            Duration::ZERO
+        };
         Arc::new(Self {
+            flush: Flush::new(flush_limit),
             renewal: Renewal::new(
                 Arc::clone(&engine),
                 Arc::clone(&time),
@@ -318,11 +330,7 @@ impl Drop for Core {
     /// Guards and revocations keep the core alive, so nothing is held any more.
     fn drop(&mut self) {
         if let Some(closed) = self.leave_server() {
-            let running = self.revocations.begin();
-            self.executor.stop_after(async move {
-                closed.await;
-                drop(running);
-            });
+            self.executor.stop_after(closed);
         }
     }
 }

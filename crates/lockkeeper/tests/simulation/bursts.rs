@@ -275,7 +275,7 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job_lock("job").at_least(ms(2_500)));
-    drop(early.try_start().await.unwrap().unwrap());
+    drop(early.try_start().await.unwrap().started().unwrap());
     let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
     let (started, took) = timed(late.try_start()).await;

@@ -3,57 +3,23 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{Fault, Flavour, Link, Matcher, Network, RedisModel, Seeded, SessionModel, seed};
+use lockkeeper::simulation::{Fault, Link, Matcher};
 use lockkeeper::{Error, JobLock, Keeper, KeeperBuilder, Refusal};
 use tokio::time::{Instant, sleep};
 
+use crate::fixture::fleet::{Fleet, STORES, Store};
 use crate::fixture::{acquires, ms, releases, secs, timed};
 
 const PERIOD: Duration = secs(300);
 
-/// `None` is Redis.
-type Store = Option<Flavour>;
-
-const STORES: [Store; 4] = [
-    None,
-    Some(Flavour::Etcd),
-    Some(Flavour::ZooKeeper),
-    Some(Flavour::Postgres),
-];
-
-type KeeperFn = dyn Fn(&Link, KeeperBuilder) -> Keeper;
-
-struct Fleet {
-    network: Network,
-    keeper: Box<KeeperFn>,
-    _seeded: Seeded,
-}
-
 impl Fleet {
-    fn on(store: Store, number: u64) -> Self {
-        let (_seeded, network) = (seed(number), Network::new());
-        let keeper: Box<KeeperFn> = if let Some(flavour) = store {
-            let model = SessionModel::new(&network, flavour);
-            Box::new(move |link, builder| model.keeper(link, builder))
-        } else {
-            let model = RedisModel::new(&network);
-            Box::new(move |link, builder| model.keeper(link, builder))
-        };
-        Self {
-            network,
-            keeper,
-            _seeded,
-        }
-    }
-
     /// A machine that has not connected yet.
     fn machine(&self) -> Machine {
         self.machine_from(Keeper::builder())
     }
 
     fn machine_from(&self, builder: KeeperBuilder) -> Machine {
-        let link = self.network.link();
-        let keeper = (self.keeper)(&link, builder);
+        let (link, keeper) = self.process(builder);
         let job = keeper.job_lock("job").at_least(PERIOD);
         Machine { link, job, keeper }
     }
@@ -67,7 +33,7 @@ struct Machine {
 
 /// Whether the job was started.
 async fn starts(job: &JobLock) -> Result<bool, Error> {
-    Ok(job.try_start().await?.is_some())
+    Ok(job.try_start().await?.is_started())
 }
 
 /// Asserts that no machine fails, and that one runs the job while `outage` passes.
@@ -264,7 +230,7 @@ async fn a_refusal_by_the_own_lost_grant_is_not_taken_for_a_run() {
 async fn a_short_period_after_a_cancelled_call_is_no_outage(store: Store) {
     let fleet = Fleet::on(store, 1);
     let [running, late] = [(); 2].map(|()| fleet.machine());
-    let _run = running.job.try_start().await.unwrap().unwrap();
+    let _run = running.job.try_start().await.unwrap().started().unwrap();
     let job = late.job.clone().at_least(ms(20));
     assert_eq!(starts(&job).await, Ok(false));
     late.link.set_latency(ms(2));

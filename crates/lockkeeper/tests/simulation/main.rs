@@ -4,6 +4,7 @@
 extern crate lockkeeper_testkit;
 
 mod bursts;
+mod candidacies;
 mod fixture;
 mod jobs;
 mod network;

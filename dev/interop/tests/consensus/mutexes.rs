@@ -114,7 +114,9 @@ pub(crate) async fn a_cooldown_excludes_the_peer(stage: Stage) {
     let _ = job
         .run(async |_| waiter = Some(stage.enqueue(Theirs, 1).await))
         .await
-        .unwrap();
+        .unwrap()
+        .started()
+        .expect("no other run");
     let theirs = waiter.expect("the job ran").granted().await;
     // The cooldown is counted in whole milliseconds.
     assert!(

@@ -164,9 +164,9 @@ fn timed(longest: Duration, detail: String) -> TrialResult {
 
 fn job_lock(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let started = call.keeper.job_lock(call.name).wait(call.wait).try_start().await?;
+        let run = call.keeper.job_lock(call.name).wait(call.wait).try_start().await?;
         let name = call.name.to_owned();
-        releasing!(started.ok_or(Error::Busy { name, time_left: None })?)
+        releasing!(run.started().ok_or(Error::Busy { name, time_left: None })?)
     })
 }
 

@@ -1,4 +1,4 @@
-//! Empties the wait queues of a keeper that closes.
+//! Empties the wait queues of a keeper that closes, and waits for queues to empty.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,35 @@ use crate::service::{Core, lock};
 
 /// Attempts do not signal their end, which keeps them cheap. So closing polls for it.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+impl WaitQueue {
+    /// Whether the last waiter has left, while the server may still have its queue entry or a grant for it.
+    fn is_withdrawing(&self) -> bool {
+        let state = lock(&self.state);
+        !state.has_waiters() && (state.is_attempting() || state.is_releasing())
+    }
+
+    /// Waits for up to `limit` until the server has nothing of a waiter that has left.
+    pub(crate) async fn withdrawn(&self, limit: Duration) {
+        let end = self.core.clock_now().plus(limit);
+        while self.is_withdrawing() && self.core.clock_now() < end {
+            self.core.executor.sleep(SETTLE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Delays the exit of the process after a waiter has left. In a session, its entry would block the queue.
+    pub(super) fn flush_withdrawal(self: &Arc<Self>) {
+        if self.is_withdrawing()
+            && let Some(unflushed) = self.core.flush.begin()
+        {
+            let queue = Arc::clone(self);
+            self.core.executor.spawn(async move {
+                queue.withdrawn(queue.core.flush.limit).await;
+                drop(unflushed);
+            });
+        }
+    }
+}
 
 /// A queue that had holds, or requests in flight, when its keeper closed.
 #[derive(Clone)]

@@ -136,6 +136,7 @@ impl WaitQueue {
             // Dropping a guard that has just arrived hands it off or releases it.
             drop(waiter.take());
             self.update(|state| state.leave(waiter));
+            self.flush_withdrawal();
         });
         // `cooperative` makes a task yield now and then even if its guard is always ready.
         let mut ready = poll_fn(|context| waiter.poll_ready(context));

@@ -18,6 +18,7 @@ use crate::base::clock::Moment;
 use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
+use crate::service::flush::Unflushed;
 use crate::service::hold::Hold;
 use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
@@ -90,6 +91,8 @@ pub(super) struct Revocation {
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
     caller: Option<oneshot::Sender<Option<Released>>>,
+    /// Delays the exit of the process until the first reply.
+    unflushed: Option<Unflushed>,
 }
 
 impl Revocation {
@@ -105,6 +108,7 @@ impl Revocation {
             is_answered: false,
             queue_waits: false,
             caller: None,
+            unflushed: None,
         }
     }
 
@@ -139,6 +143,9 @@ impl Revocation {
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
+        if !self.only_repeats {
+            self.unflushed = core.flush.begin();
+        }
         let server = core.server_of(&self.release.target.name);
         let register = || core.releases.begin(&self.release.target, Moment::MAX);
         let first = (!self.only_repeats).then(|| (register(), server.add_to_backlog()));
@@ -213,6 +220,7 @@ impl Revocation {
 
     /// Passes a reply to the queue and the caller, if they are still waiting for one.
     fn report(&mut self, reply: Option<Released>) {
+        self.unflushed = None;
         if !std::mem::replace(&mut self.is_answered, true) {
             self.count(|counts| &counts.answered);
         }

@@ -87,7 +87,14 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     let kept = keeper.fair_mutex("kept").lock().await.unwrap();
     let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), site.enqueue(&keeper, "kept").await);
     let job = keeper.job_lock("job").at_least(LONG);
-    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    job.try_start()
+        .await
+        .unwrap()
+        .started()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     let mutex = keeper.mutex("mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();

@@ -28,12 +28,19 @@ fn grant_delay(flavour: Flavour) -> Duration {
 async fn a_run_whose_session_ends_keeps_its_period(flavour: Flavour) {
     let site = Site::on(flavour);
     let (runner, observer) = (site.process_for(secs(4)).await, site.process().await);
-    let run = runner.job_lock("a").at_least(HOUR).try_start().await.unwrap().unwrap();
+    let run = runner
+        .job_lock("a")
+        .at_least(HOUR)
+        .try_start()
+        .await
+        .unwrap()
+        .started()
+        .unwrap();
     runner.link.partition();
     sleep(secs(5) - ROUND_TRIP).await;
     assert_eq!(observer.inspect("a").await.unwrap().cooldown, Some(HOUR - secs(5)));
     assert!(matches!(run.state(), HoldState::Lost(_)));
-    assert!(observer.job_lock("a").try_start().await.unwrap().is_none());
+    assert!(observer.job_lock("a").try_start().await.unwrap().is_skipped());
     assert_eq!(site.roles("a"), ["cooldown"]);
 }
 
@@ -63,7 +70,7 @@ async fn a_grant_that_reached_no_caller_leaves_no_period(flavour: Flavour) {
         held.release();
         site.network.settled().await;
         assert_eq!(site.roles("a"), [""; 0]);
-        let run = job.try_start().await.unwrap().expect("no run has started");
+        let run = job.try_start().await.unwrap().started().expect("no run has started");
         assert_eq!(run.abandon().await, Ok(Unlocked::Freed));
         assert_eq!(site.roles("a"), [""; 0]);
     }
@@ -75,7 +82,7 @@ async fn a_lost_reply_to_storing_the_period_still_starts_the_run(flavour: Flavou
     let runner = site.process().await;
     runner.link.on(periods()).swallow_reply_then_reset();
     let run = runner.job_lock("a").at_least(HOUR).wait(secs(60)).try_start().await;
-    let run = run.unwrap().expect("no other run");
+    let run = run.unwrap().started().expect("no other run");
     assert_eq!(
         (runner.link.count(&commits("a")), runner.link.count(&periods())),
         (1, 2)
@@ -90,7 +97,7 @@ async fn a_waiting_mutex_respects_the_cooldown_of_a_job(flavour: Flavour) {
     let (runner, other) = (site.process().await, site.process().await);
     let run = runner.job_lock("a").at_least(secs(2)).try_start().await;
     let (started, waiter) = (Instant::now(), site.enqueue(&other, "a").await);
-    run.unwrap().unwrap().unlock().await.unwrap();
+    run.unwrap().started().unwrap().unlock().await.unwrap();
     let (_, granted) = waiter.await.unwrap().unwrap();
     assert_eq!(granted - started, secs(2) + grant_delay(flavour));
 }
@@ -101,7 +108,7 @@ async fn a_waiter_that_queued_before_the_run_respects_its_period(flavour: Flavou
     let (runner, other) = (site.process().await, site.process().await);
     let held = other.fair_mutex("a").lock().await.unwrap();
     let job = runner.job_lock("a").at_least(secs(2)).wait(secs(60));
-    let run = spawn(async move { job.run(async |_| Instant::now()).await });
+    let run = spawn(async move { job.run(async |_| Instant::now()).await.map(lockkeeper::JobRun::started) });
     until("the job's entry", || site.roles("a") == ["mutex", "job"]).await;
     let waiter = site.enqueue(&other, "a").await;
     assert_eq!(held.unlock().await, Ok(Unlocked::Freed));

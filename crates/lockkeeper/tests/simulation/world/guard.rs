@@ -146,6 +146,7 @@ impl Guard {
                 let (name, time_left) = (name.to_owned(), None);
                 job.try_start()
                     .await?
+                    .started()
                     .map(Self::Mutex)
                     .ok_or(Error::Busy { name, time_left })
             }

@@ -1,7 +1,5 @@
 //! The simulated stores, behind one type.
 
-use std::time::Duration;
-
 use lockkeeper::simulation::{Flavour, Link, ModelOptions, Network, RedisModel, SessionModel, SessionOptions};
 use lockkeeper::{Keeper, KeeperBuilder};
 use tokio::task::spawn_local;
@@ -57,7 +55,6 @@ impl Servers {
     }
 
     pub(crate) fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
-        let builder = builder.flush_on_drop(Duration::ZERO);
         match self {
             Self::Redis(model, options) => model.keeper_with(link, builder, *options),
             Self::Session(model, options) => model.keeper_with(link, builder, *options),

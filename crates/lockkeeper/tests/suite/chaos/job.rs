@@ -150,7 +150,7 @@ impl Job {
             Work::Permit => held!(set_up!(keeper.semaphore(name)).acquire().await?),
             Work::DeclaredPermit => held!(set_up!(keeper.semaphore(name).permits(PERMITS)).acquire().await?),
             Work::Election => held!(set_up!(keeper.election(name)).campaign().await?),
-            Work::Run => match keeper.job_lock(name).at_least(COOLDOWN).try_start().await? {
+            Work::Run => match keeper.job_lock(name).at_least(COOLDOWN).try_start().await?.started() {
                 Some(run) => held!(run),
                 None => return Ok(None),
             },

@@ -166,6 +166,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
                 .try_start()
                 .await
                 .unwrap()
+                .started()
                 .unwrap(),
         )
     };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, JobLock, JobRun, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
@@ -20,7 +20,7 @@ fn job_lock(stage: &Stage, keeper: &Keeper, name: &str) -> JobLock {
 
 async fn is_none(what: &str, job_lock: &JobLock) {
     let started = soon(what, job_lock.try_start()).await.unwrap();
-    assert!(started.is_none(), "two holders, {what}: {started:?}");
+    assert!(started.is_skipped(), "two holders, {what}: {started:?}");
 }
 
 /// Waits until `name` has the cooldown of a run with a least time of an hour.
@@ -36,7 +36,7 @@ async fn cools_down(keeper: &Keeper, name: &str) {
 async fn begin(job_lock: &JobLock) {
     let patient = job_lock.clone().wait(SOON);
     let started = soon("the next run", patient.try_start()).await.unwrap();
-    let run = started.expect("the cooldown expires");
+    let run = started.started().expect("the cooldown expires");
     assert_eq!(run.unlock().await, Ok(Unlocked::Freed));
 }
 
@@ -51,7 +51,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
 
     let job = job_lock(&stage, &first, "job").at_least(HOUR);
-    let run = job.try_start().await.unwrap().expect("nobody else is here");
+    let run = job.try_start().await.unwrap().started().expect("nobody else is here");
     is_none("a second run", &job_lock(&stage, &second, "job").at_least(HOUR)).await;
     let found = second.inspect("job").await.unwrap();
     assert_eq!((found.holders.len(), found.cooldown), (1, None));
@@ -79,7 +79,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
 async fn the_cooldown_is_the_rest_of_the_least_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (job, before) = (job_lock(&stage, &first, "job").at_least(LEAST), Instant::now());
-    let run = job.try_start().await.unwrap().expect("nobody else is here");
+    let run = job.try_start().await.unwrap().started().expect("nobody else is here");
     tokio::time::sleep(ms(200)).await;
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     // etcd reports only whole seconds as passed.
@@ -92,9 +92,9 @@ async fn the_cooldown_is_the_rest_of_the_least_time(stage: Stage) {
 async fn a_drop_and_a_close_store_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let start = async |name| job_lock(&stage, &first, name).at_least(HOUR).try_start().await;
-    drop(start("dropped").await.unwrap().expect("nobody else is here"));
+    drop(start("dropped").await.unwrap().started().expect("nobody else is here"));
     cools_down(&second, "dropped").await;
-    let _run = start("closed").await.unwrap().expect("nobody else is here");
+    let _run = start("closed").await.unwrap().started().expect("nobody else is here");
     assert_eq!(first.close().await.freed, ["closed"]);
     cools_down(&second, "closed").await;
     for name in ["dropped", "closed"] {
@@ -111,7 +111,7 @@ async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
             .run(|_| tokio::time::sleep(Duration::from_millis(60)))
             .await
             .unwrap();
-        assert_eq!(ran, Some(()), "nobody else is here");
+        assert_eq!(ran, JobRun::Started(()), "nobody else is here");
         let guard = stage.mutex(&second, "long").try_lock().await.unwrap();
         guard.unlock().await.unwrap();
     }
@@ -124,7 +124,7 @@ async fn one_of_many_begins(stage: Stage) {
         let name = format!("round {round}");
         let tries = (0..12).map(|number| {
             let job = job_lock(&stage, &keepers[number % 3], &name).at_least(HOUR);
-            spawn(async move { job.run(|hold| async move { hold.token() }).await })
+            spawn(async move { job.run(|hold| async move { hold.token() }).await.map(JobRun::started) })
         });
         let mut began = 0;
         for outcome in futures_util::future::join_all(tries).await {
@@ -140,7 +140,7 @@ async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     let other = job_lock(&stage, &second, "dropped");
     let before = Instant::now();
     let job = job_lock(&stage, &first, "dropped").at_least(LEAST);
-    drop(job.try_start().await.unwrap().expect("nobody else is here"));
+    drop(job.try_start().await.unwrap().started().expect("nobody else is here"));
     is_none("a run after a drop", &other).await;
     begins_after(&other, before, LEAST).await;
 
@@ -166,7 +166,7 @@ async fn a_waiter_that_saw_the_run_starts_after_its_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (job, other) = (job_lock(&stage, &first, "job"), job_lock(&stage, &second, "job"));
     let before = Instant::now();
-    let run = job.at_least(LEAST).try_start().await.unwrap().unwrap();
+    let run = job.at_least(LEAST).try_start().await.unwrap().started().unwrap();
     tokio::join!(begin(&other), async {
         tokio::time::sleep(LEAST / 2).await;
         assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
@@ -195,7 +195,13 @@ async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
 async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = |keeper| job_lock(&stage, keeper, "overdue").at_least(HOUR).at_most(2 * LEAST);
-    let run = job(&first).wait(SOON).try_start().await.unwrap().expect("no other run");
+    let run = job(&first)
+        .wait(SOON)
+        .try_start()
+        .await
+        .unwrap()
+        .started()
+        .expect("no other run");
     tokio::time::sleep(3 * LEAST).await;
     assert_eq!(run.state(), HoldState::Lost(LossReason::DeadlinePassed));
     is_none("a run after the lease", &job(&second)).await;
@@ -208,7 +214,13 @@ async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
 async fn a_lost_run_can_still_be_abandoned(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "unused").at_least(HOUR).at_most(2 * LEAST);
-    let run = job.wait(SOON).try_start().await.unwrap().expect("no other run");
+    let run = job
+        .wait(SOON)
+        .try_start()
+        .await
+        .unwrap()
+        .started()
+        .expect("no other run");
     tokio::time::sleep(3 * LEAST).await;
     assert_eq!(run.abandon().await, Err(Error::Lost(LossReason::DeadlinePassed)));
     begin(&job_lock(&stage, &second, "unused")).await;
@@ -218,7 +230,7 @@ async fn a_lost_run_can_still_be_abandoned(stage: Stage) {
 async fn no_renewal_shortens_the_period(stage: Stage) {
     let keeper = stage.keeper().await;
     let job = job_lock(&stage, &keeper, "extended").at_least(HOUR);
-    let run = job.try_start().await.unwrap().expect("no other run");
+    let run = job.try_start().await.unwrap().started().expect("no other run");
     run.extend(HOUR / 60).await.unwrap();
     let found = keeper.inspect("extended").await.unwrap();
     stage.check_ttl(found.holders[0].time_left, HOUR / 2..=HOUR);
@@ -230,7 +242,7 @@ async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {
     let before = Instant::now();
     let lease = Lease::renewed(Duration::from_secs(2));
     let job = job_lock(&stage, &first, "renewed").lease(lease).at_least(5 * LEAST);
-    let run = job.try_start().await.unwrap().expect("nobody else is here");
+    let run = job.try_start().await.unwrap().started().expect("nobody else is here");
     // Beyond the lease, so that only renewal can have kept it.
     tokio::time::sleep(3 * LEAST).await;
     assert_eq!(run.state(), HoldState::Held);
@@ -242,7 +254,7 @@ async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {
 async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
     let keeper = stage.keeper().await;
     let job = job_lock(&stage, &keeper, "late").at_least(HOUR);
-    let run = job.try_start().await.unwrap().expect("nobody else is here");
+    let run = job.try_start().await.unwrap().started().expect("nobody else is here");
     let owner = run.owner().to_owned();
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     let before = keeper.inspect("late").await.unwrap().cooldown.expect("a cooldown");
@@ -259,19 +271,23 @@ async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
 async fn only_force_ends_a_cooldown_early(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "forced").at_least(HOUR);
-    job.run(|_| async {}).await.unwrap().expect("nobody else is here");
+    job.run(|_| async {})
+        .await
+        .unwrap()
+        .started()
+        .expect("nobody else is here");
     assert_eq!(second.force_unlock("forced").await, Ok(true));
-    assert!(job.try_start().await.unwrap().is_some());
+    assert!(job.try_start().await.unwrap().is_started());
 }
 
 #[test(on = STAGES)]
 async fn a_withdrawn_run_does_not_count(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "taken back").at_least(HOUR);
-    let run = job.try_start().await.unwrap().expect("nobody else is here");
+    let run = job.try_start().await.unwrap().started().expect("nobody else is here");
     assert_eq!(run.abandon().await, Ok(Unlocked::Freed));
     let next = job_lock(&stage, &second, "taken back").try_start().await.unwrap();
-    assert!(next.is_some());
+    assert!(next.is_started());
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -279,14 +295,18 @@ async fn a_waiter_starts_when_the_cooldown_expires(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let job = job_lock(&stage, &first, "waited").at_least(LEAST);
-    job.run(|_| async {}).await.unwrap().expect("nobody else is here");
+    job.run(|_| async {})
+        .await
+        .unwrap()
+        .started()
+        .expect("nobody else is here");
     // An ordinary waiter gets no signal when the cooldown expires. It retries by the key's TTL.
     let mutex = stage.mutex(&second, "waited").wait(SOON);
     let guard = soon("the lock", mutex.lock()).await.unwrap();
     assert_just_expired(before, LEAST);
     let before = Instant::now();
     let late = job.clone().wait(Duration::from_millis(200)).try_start().await.unwrap();
-    assert_eq!((late.is_none(), before.elapsed()), (true, ms(200)));
+    assert_eq!((late.is_skipped(), before.elapsed()), (true, ms(200)));
     guard.unlock().await.unwrap();
 }
 
@@ -299,7 +319,7 @@ async fn closing_the_keeper_starts_the_cooldown(stage: Stage) {
         .try_start()
         .await
         .unwrap();
-    let run = run.expect("nobody else is here");
+    let run = run.started().expect("nobody else is here");
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(run.state(), HoldState::Lost(LossReason::KeeperClosed));
     // The cooldown's keeper no longer removes it, and a lease on etcd lasts whole seconds.

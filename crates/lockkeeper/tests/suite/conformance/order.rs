@@ -53,7 +53,7 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
         "several names": |keeper| keeper.multi_mutex(["a", "b"]).try_lock().await?;
         "job": |keeper| {
             let run = keeper.job_lock("a").try_start().await?;
-            run.ok_or_else(|| Error::Busy { name: "a".to_owned(), time_left: None })?
+            run.started().ok_or_else(|| Error::Busy { name: "a".to_owned(), time_left: None })?
         };
     });
     ways.retain(|way| way.name != "fenced mutex" || !stage.has_sessions());

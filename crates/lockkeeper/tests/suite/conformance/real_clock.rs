@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Lease, LossReason, MultiLock, Unlocked};
+use lockkeeper::{Error, JobRun, Lease, LossReason, MultiLock, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::barrier::{becomes, coming};
@@ -55,7 +55,7 @@ async fn the_other_kinds_expire(stage: Stage) {
     assert_eq!(brief.try_set_permits_for(2, SHORT).await, Ok(true));
     assert_eq!(counts(&brief).await, (2, 0, 2));
     let job = first.job_lock("job").at_least(SHORT);
-    assert_eq!(job.run(|_| async {}).await, Ok(Some(())));
+    assert_eq!(job.run(|_| async {}).await, Ok(JobRun::Started(())));
     let _dead = every_kind(&first).lease(Lease::fixed(SHORT)).lock().await.unwrap();
 
     let takes = async |next: MultiLock| {

@@ -95,8 +95,8 @@ impl Procedure {
             Self::Cooldown => {
                 let job = |keeper: &Keeper| keeper.job_lock(name).at_least(LONG);
                 let run = job(keeper).wait(PATIENCE).try_start().await?;
-                run.expect("the first run").unlock().await?;
-                assert!(job(other).try_start().await?.is_none());
+                run.started().expect("the first run").unlock().await?;
+                assert!(job(other).try_start().await?.is_skipped());
                 assert!(other.inspect(name).await?.cooldown.is_some());
             }
             Self::Latch => {

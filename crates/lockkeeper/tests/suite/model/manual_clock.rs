@@ -103,7 +103,7 @@ async fn a_cooldown_ends_on_time() {
     let job = keeper.job_lock("report").at_least(60 * MINUTE);
     for (after_ms, runs) in [(0, true), (3_599_999, false), (1, true)] {
         clock.advance(after_ms * MS).await;
-        assert_eq!(job.try_start().await.unwrap().is_some(), runs);
+        assert_eq!(job.try_start().await.unwrap().is_started(), runs);
     }
 }
 

@@ -4,6 +4,7 @@ mod blocking;
 mod carrying;
 mod fair;
 mod handles;
+mod ignored_results;
 mod leases;
 mod manual_clock;
 mod observing;

@@ -163,7 +163,7 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
                     runs.lock().unwrap().push(began.elapsed());
                     tokio::time::sleep(machine * 20 * MINUTE).await;
                 });
-                ran.await.unwrap();
+                let _may_be_skipped = ran.await.unwrap();
                 tokio::time::sleep(10 * MINUTE).await;
             }
         })
@@ -190,10 +190,10 @@ async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
         let job = |keeper: &Keeper| keeper.job_lock("dies").at_least(least).at_most(most);
         let (began, cost) = (Instant::now(), least.max(most));
         // The run is never released.
-        let _dead = std::mem::ManuallyDrop::new(job(&keeper).try_start().await.unwrap().unwrap());
+        let _dead = std::mem::ManuallyDrop::new(job(&keeper).try_start().await.unwrap().started().unwrap());
         advance(cost - SECOND).await;
-        assert!(job(&other).try_start().await.unwrap().is_none());
-        assert!(job(&other).wait(60 * SECOND).try_start().await.unwrap().is_some());
+        assert!(job(&other).try_start().await.unwrap().is_skipped());
+        assert!(job(&other).wait(60 * SECOND).try_start().await.unwrap().is_started());
         assert!(
             (cost..cost + SECOND).contains(&began.elapsed()),
             "{:?}",
@@ -206,16 +206,16 @@ async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
 async fn a_cooldown_ends_to_the_millisecond() {
     let keeper = Keeper::embedded();
     let job = keeper.job_lock("exact").at_least(20 * 3600 * SECOND);
-    let run = job.try_start().await.unwrap().unwrap();
+    let run = job.try_start().await.unwrap().started().unwrap();
     tokio::time::sleep(1800 * SECOND).await;
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     let left = keeper.inspect("exact").await.unwrap().cooldown.unwrap();
     let expected = 20 * 3600 * SECOND - 1800 * SECOND;
     assert!(left.abs_diff(expected) <= Duration::from_millis(2), "{left:?}");
     advance(left - Duration::from_millis(3)).await;
-    assert!(job.try_start().await.unwrap().is_none());
+    assert!(job.try_start().await.unwrap().is_skipped());
     advance(Duration::from_millis(4)).await;
-    assert!(job.try_start().await.unwrap().is_some());
+    assert!(job.try_start().await.unwrap().is_started());
 }
 
 #[test(paused)]

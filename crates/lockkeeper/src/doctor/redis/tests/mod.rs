@@ -15,7 +15,10 @@ mod sentinels;
 /// The doctor waits this long for each reply too, so no stall of the machine makes it fail.
 async fn settings(url: &str) -> Result<Vec<Diagnosis>, Error> {
     let url = lockkeeper_testkit::with_parameters(url, "connect-limit=20s");
-    crate::Keeper::builder().diagnose(&url, None).await
+    crate::Keeper::builder()
+        .diagnose(&url, None)
+        .await
+        .map(crate::PerServer::into_vec)
 }
 
 async fn diagnosis(url: &str) -> Diagnosis {

@@ -21,8 +21,8 @@ async fn assert_period(bed: &Bed, began: Instant) {
     assert_eq!(bed.server().ttl("job"), Some(end - Instant::now()));
     let next = job(bed, &bed.client());
     sleep_until(end - ROUND_TRIP).await;
-    assert!(next.try_start().await.unwrap().is_none());
-    assert!(next.try_start().await.unwrap().is_some());
+    assert!(next.try_start().await.unwrap().is_skipped());
+    assert!(next.try_start().await.unwrap().is_started());
 }
 
 /// The clean-up repeats the request for a cooldown until it is answered. It never sends a plain release.
@@ -33,7 +33,7 @@ async fn a_failed_request_at_the_end_of_a_run_never_shortens_the_cooldown(layout
             let bed = Bed::new(layout);
             let (client, began) = (bed.client_within(ms(200)), Instant::now());
             let run = job(&bed, &client).at_most(PERIOD * 4).try_start().await;
-            let run = run.unwrap().unwrap();
+            let run = run.unwrap().started().unwrap();
             client.link.on(releases("job")).nth(1).inject(fault);
             if is_dropped {
                 drop(run);
@@ -63,7 +63,7 @@ async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     assert!(call.await.unwrap_err().is_cancelled());
     held_back.release();
     bed.nothing_left().await;
-    assert!(job(&bed, &bed.client()).try_start().await.unwrap().is_some());
+    assert!(job(&bed, &bed.client()).try_start().await.unwrap().is_started());
 }
 
 #[test(paused, model = LAYOUTS)]
@@ -84,7 +84,7 @@ async fn racing_processes_start_one_run_in_each_period(layout: Layout) {
     while began.elapsed() < ms(1_900) {
         let at = began.elapsed();
         for started in join_all(jobs.iter().map(JobLock::try_start)).await {
-            runs.extend(started.unwrap().map(|run| (at, run.token())));
+            runs.extend(started.unwrap().started().map(|run| (at, run.token())));
         }
     }
     let starts = Vec::from_iter(runs.iter().map(|(at, _)| *at));

@@ -19,6 +19,7 @@ async fn diagnose(url: &str) -> Diagnosis {
         .diagnose(&with_parameters(url, PATIENT), Some("shop:[order]"))
         .await
         .unwrap()
+        .into_vec()
         .remove(0)
 }
 

@@ -94,7 +94,12 @@ async fn the_doctor_tries_every_object_under_the_prefix() {
     let rules = "on >secret +@all &* ~*shop:trial:* ~lockkeeper_*";
     let server = RedisServer::builder().user("app", rules).start();
     let url = format!("redis://app:secret@{}?prefix=shop:&{PATIENT}", server.address());
-    let report = Keeper::builder().diagnose(&url, Some("trial")).await.unwrap().remove(0);
+    let report = Keeper::builder()
+        .diagnose(&url, Some("trial"))
+        .await
+        .unwrap()
+        .into_vec()
+        .remove(0);
     let mut verdicts = report.trials.iter().map(|trial| trial.verdict);
     assert!(verdicts.len() >= 16, "{report:#?}");
     assert!(

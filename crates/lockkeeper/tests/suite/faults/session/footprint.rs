@@ -239,6 +239,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
                 .try_start()
                 .await
                 .unwrap()
+                .started()
                 .unwrap(),
         );
     }

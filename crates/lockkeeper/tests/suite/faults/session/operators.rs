@@ -62,7 +62,14 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let (kept, kept_permit) = (kept.unwrap(), semaphore.clone().lease(lease).acquire().await.unwrap());
     let waiter = enqueue(&keeper, "kept").await;
     let job = keeper.job_lock("job").at_least(LONG);
-    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    job.try_start()
+        .await
+        .unwrap()
+        .started()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     let mutex = keeper.mutex("a/mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();

@@ -14,12 +14,19 @@ use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
 async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {
     let site = Site::on(store).await;
     let (runner, observer) = (site.relayed("session-timeout=4s").await, site.keeper().await);
-    let run = runner.job_lock("a").at_least(HOUR).try_start().await.unwrap().unwrap();
+    let run = runner
+        .job_lock("a")
+        .at_least(HOUR)
+        .try_start()
+        .await
+        .unwrap()
+        .started()
+        .unwrap();
     site.relay.hold();
     let has_ended = async || !observer.inspect("a").await.unwrap().is_held();
     wait_until("the end of the session", PATIENCE, has_ended).await;
     assert!(matches!(run.state(), HoldState::Lost(_)), "{run:?}");
-    assert!(observer.job_lock("a").try_start().await.unwrap().is_none());
+    assert!(observer.job_lock("a").try_start().await.unwrap().is_skipped());
     let left = observer.inspect("a").await.unwrap().cooldown.unwrap();
     assert!(HOUR / 2 < left && left < HOUR, "{left:?}");
 }

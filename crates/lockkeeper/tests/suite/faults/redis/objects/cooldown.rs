@@ -33,7 +33,7 @@ async fn start(bed: &Bed, name: &str) -> (MutexGuard, Keeper) {
         .layout(bed.layout)
         .at_least(LEAST)
         .at_most(4 * LEAST);
-    let run = job.try_start().await.unwrap().expect("nobody else is here");
+    let run = job.try_start().await.unwrap().started().expect("nobody else is here");
     (run, keeper)
 }
 

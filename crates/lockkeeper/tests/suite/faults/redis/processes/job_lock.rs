@@ -43,6 +43,6 @@ async fn a_killed_run_keeps_its_period(layout: Layout) {
     for (ahead, starts) in [(least - 10 * MINUTE_MS, false), (least + 1, true)] {
         bed.server().set_clock(ahead);
         let run = bed.cold().await.job_lock("job").layout(layout).try_start().await;
-        assert_eq!(run.unwrap().is_some(), starts, "try_start after {ahead} ms");
+        assert_eq!(run.unwrap().is_started(), starts, "try_start after {ahead} ms");
     }
 }

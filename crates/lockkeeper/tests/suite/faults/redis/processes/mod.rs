@@ -3,5 +3,6 @@
 mod barrier;
 mod election;
 mod exit;
+mod flush;
 mod job_lock;
 mod pauses;

@@ -12,7 +12,12 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     let url = format!("redis://127.1:{}", server.address().port());
     let keeper = Keeper::connect(&url).await.unwrap();
     drop(keeper.mutex("job").lock().await.unwrap());
-    let report = Keeper::builder().diagnose(&url, None).await.unwrap().remove(0);
+    let report = Keeper::builder()
+        .diagnose(&url, None)
+        .await
+        .unwrap()
+        .into_vec()
+        .remove(0);
     let finding = report.findings.iter().find(|finding| finding.id == "no-password");
     assert_eq!(finding.map(|finding| finding.severity), Some(Severity::Warning));
 }

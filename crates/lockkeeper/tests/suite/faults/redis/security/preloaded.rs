@@ -26,7 +26,7 @@ fn url(server: &RedisServer) -> String {
 }
 
 async fn load_scripts(url: &str) -> Vec<(String, Result<(), Error>)> {
-    Keeper::builder().load_scripts(url).await.unwrap()
+    Keeper::builder().load_scripts(url).await.unwrap().into_vec()
 }
 
 async fn evals(server: &RedisServer) -> u64 {

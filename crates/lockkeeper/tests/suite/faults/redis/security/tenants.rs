@@ -17,6 +17,7 @@ async fn confine(server: &RedisServer, user: &str, prefix: &str) -> Result<Strin
     let rule = Keeper::builder()
         .diagnose(&url, None)
         .await?
+        .into_vec()
         .remove(0)
         .acl_rule
         .unwrap();

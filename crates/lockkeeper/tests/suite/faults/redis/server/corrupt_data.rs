@@ -154,7 +154,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "write": |keeper| freed(keeper.rwlock(NAME).try_write().await?.downgrade().await?.unlock().await);
         "election": |keeper| freed(keeper.election(NAME).try_campaign().await?.unlock().await);
         "leader": |keeper| keeper.election(NAME).leader().await.map(drop);
-        "job_lock": |keeper| match keeper.job_lock(NAME).at_least(Duration::from_secs(1)).try_start().await? {
+        "job_lock": |keeper| match keeper.job_lock(NAME).at_least(Duration::from_secs(1)).try_start().await? .started(){
             Some(guard) => freed(guard.unlock().await),
             None => Ok(()),
         };

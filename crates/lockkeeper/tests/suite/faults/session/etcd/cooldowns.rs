@@ -17,7 +17,8 @@ fn unix_time() -> Duration {
 /// Stores a cooldown of an hour under "a", as a runner would whose wall clock is `behind`. Returns its stored end.
 async fn store_cooldown(server: &Ensemble, behind: Duration) -> Duration {
     let ([runner], before) = (keepers(&server.url()).await, unix_time());
-    runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();
+    let run = runner.job_lock("a").at_least(HOUR).run(async |_| ()).await;
+    assert!(run.unwrap().is_started());
     runner.close().await;
     let stored = etcdctl(server, "get --prefix --print-value-only a/");
     let fields: Vec<_> = stored.split_whitespace().collect();
@@ -49,7 +50,7 @@ async fn a_clock_ends_a_cooldown_only_after_an_election() {
     for has_ended in [false, true] {
         let [other] = keepers(&server.url()).await;
         let run = other.job_lock("a").try_start().await.unwrap();
-        assert_eq!(run.is_some(), has_ended);
+        assert_eq!(run.is_started(), has_ended);
         other.close().await;
         if !has_ended {
             server.restart(0).await;

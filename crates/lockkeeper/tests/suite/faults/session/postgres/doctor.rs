@@ -8,7 +8,7 @@ use super::site;
 
 async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
     let url = with_parameters(url, "connect-limit=20s");
-    Keeper::builder().diagnose(&url, name).await.unwrap()
+    Keeper::builder().diagnose(&url, name).await.unwrap().into_vec()
 }
 
 /// What the first diagnosis has found under this id.

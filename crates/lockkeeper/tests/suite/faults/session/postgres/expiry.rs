@@ -118,7 +118,14 @@ async fn clients_in_different_time_zones_agree() {
     };
     let (east, west) = (in_zone("EAST-12").await, in_zone("WEST12").await);
     for (one, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
-        let run = one.job_lock(name).at_least(HOUR).try_start().await.unwrap().unwrap();
+        let run = one
+            .job_lock(name)
+            .at_least(HOUR)
+            .try_start()
+            .await
+            .unwrap()
+            .started()
+            .unwrap();
         assert!(is_busy(other, name).await && other.inspect(name).await.unwrap().is_held());
         run.unlock().await.unwrap();
         let left = other.inspect(name).await.unwrap().cooldown.unwrap();

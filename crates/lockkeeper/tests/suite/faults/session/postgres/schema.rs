@@ -129,7 +129,7 @@ async fn the_view_shows_who_holds_and_who_waits() {
     let (shop, report) = (named("shop").await, named("report").await);
     let (guard, _waiter) = (lock(&shop, "a").await, enqueue(&report, "a").await);
     let run = shop.job_lock("job").at_least(HOUR).try_start().await.unwrap();
-    run.unwrap().unlock().await.unwrap();
+    run.started().unwrap().unlock().await.unwrap();
     let _permit = shop.semaphore("pool").permits(1).acquire().await.unwrap();
     let _readers = (
         shop.rwlock("rw").read().await.unwrap(),

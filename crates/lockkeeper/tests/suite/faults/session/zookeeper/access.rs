@@ -62,7 +62,14 @@ async fn new_nodes_get_the_acl_of_the_root() {
         connect(&url_with(&site, "office:sesame@")).await,
     );
     let job = shop.job_lock("a").at_least(Duration::from_secs(3_600));
-    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    job.try_start()
+        .await
+        .unwrap()
+        .started()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 
     let reader = Keeper::connect(&site.url()).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().cooldown.is_some());
@@ -78,7 +85,14 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     let keeper = connect(&site.url()).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
     let job = keeper.job_lock("b").at_least(Duration::from_secs(3_600));
-    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    job.try_start()
+        .await
+        .unwrap()
+        .started()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
     // These are the nodes that `setquota -N 1` creates.
     let (quota, options) = (
         format!("/zookeeper/quota{}", site.root),

@@ -135,7 +135,14 @@ async fn a_cooldown_outlives_its_keeper_and_then_ends() {
     let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     for (name, seconds) in [("long", 3_600), ("short", 1)] {
         let job = keeper.job_lock(name).at_least(Duration::from_secs(seconds));
-        job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+        job.try_start()
+            .await
+            .unwrap()
+            .started()
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
     keeper.close().await;
     drop(keeper);
@@ -146,9 +153,9 @@ async fn a_cooldown_outlives_its_keeper_and_then_ends() {
             .try_start()
             .await
             .unwrap()
-            .is_some()
+            .is_started()
     );
-    assert!(other.job_lock("long").try_start().await.unwrap().is_none());
+    assert!(other.job_lock("long").try_start().await.unwrap().is_skipped());
     let left = other.inspect("long").await.unwrap().cooldown.unwrap();
     assert!((3_500..3_600).contains(&left.as_secs()), "{left:?}");
 }

@@ -1,0 +1,277 @@
+//! A standing candidacy: a task that keeps campaigning, and the handle that says whether it leads.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::{Notify, SetOnce};
+
+use super::hold_handle::HoldHandle;
+use crate::base::backoff::Backoff;
+use crate::base::lock;
+use crate::base::token::Token;
+use crate::error::{Error, LossReason};
+use crate::service::attempt::Request;
+use crate::service::flush::Unflushed;
+use crate::service::hold::HoldState;
+use crate::service::wait_queue::{GuardInner, WaitQueue};
+
+/// The longest pause after a lost term or a failed campaign. It lets the other candidates go first.
+const CAMPAIGN_PAUSE: Duration = Duration::from_secs(1);
+
+/// A candidate that keeps campaigning in the background, created by [`Election::stand`](crate::Election::stand).
+///
+/// It suits a service that keeps running, and asks [`is_leader`](Self::is_leader) before each piece of the leader's
+/// work. It campaigns again after each lost term and after each error, however long an outage lasts. It logs errors as
+/// warnings, and [`next_error`](Self::next_error) returns them.
+///
+/// All clones are the same candidate. It resigns when the last clone is dropped, when any clone calls
+/// [`resign`](Self::resign), or when the keeper is closed.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// let keeper = lockkeeper::Keeper::embedded();
+/// let mut candidacy = keeper.election("scheduler").stand()?;
+/// let term = candidacy.changed().await?;
+/// assert!(candidacy.is_leader());
+/// assert_eq!(candidacy.term(), term);
+///
+/// candidacy.resign().await?;
+/// assert!(!candidacy.is_leader());
+/// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+/// ```
+#[derive(Clone)]
+#[must_use = "the candidate resigns at once if the candidacy is unused"]
+pub struct Candidacy {
+    campaign: Arc<Campaign>,
+    _resignation: Arc<ResignOnDrop>,
+    /// What this clone's `changed` has returned last.
+    reported_term: Option<Token>,
+}
+
+impl Candidacy {
+    pub(super) fn start(queue: &Arc<WaitQueue>, request: Request) -> Self {
+        let campaign = Arc::new(Campaign {
+            queue: Arc::clone(queue),
+            state: Mutex::default(),
+            changed: Notify::new(),
+            withdrawn: SetOnce::new(),
+        });
+        queue.core.executor.spawn(Arc::clone(&campaign).run(request));
+        Self {
+            _resignation: Arc::new(ResignOnDrop(Arc::clone(&campaign))),
+            campaign,
+            reported_term: None,
+        }
+    }
+
+    /// Whether this candidate leads now. It sends no request.
+    ///
+    /// Each call compares the term's deadline with the local clock. So the answer is right even if the runtime was
+    /// blocked or the process was paused. The term can still end right after the call, so send the
+    /// [`term`](Self::term) with each write.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.hold().is_some()
+    }
+
+    /// The number of the current term, which is a fencing token. `None` unless this candidate leads now.
+    #[must_use]
+    pub fn term(&self) -> Option<Token> {
+        self.hold().map(|hold| hold.token())
+    }
+
+    /// A view of the current term, for work that must stop with it. `None` unless this candidate leads now.
+    ///
+    /// Its [`lost`](HoldHandle::lost) completes however the term ends, also by a resignation.
+    #[must_use]
+    pub fn hold(&self) -> Option<HoldHandle> {
+        let hold = lock(&self.campaign.state).term.as_ref()?.1.clone();
+        (!matches!(hold.state(), HoldState::Lost(_))).then_some(hold)
+    }
+
+    /// The owner id of `term`, unless that term has been released. It is enough to end the term, so keep it out of logs.
+    #[must_use]
+    pub fn owner(&self, term: Token) -> Option<String> {
+        let state = lock(&self.campaign.state);
+        let (guard, _) = state.term.as_ref()?;
+        (guard.token == term).then(|| guard.hold.owner().as_str().to_owned())
+    }
+
+    /// Waits until [`term`](Self::term) differs from what this clone has returned last, and returns it.
+    ///
+    /// The first call waits until the candidate leads. Like a watch channel, it yields only the latest state, so one
+    /// term may follow another without a `None` between them.
+    ///
+    /// # Errors
+    /// Only if the candidacy has ended, and after the end of its last term was reported. An outage is no error.
+    /// - [`Error::Closed`] if the keeper is closed.
+    /// - [`Error::Lost`] with [`LossReason::Resigned`] if a clone has resigned.
+    ///
+    /// # Cancelling
+    /// Nothing is missed. The next call reports the change.
+    pub async fn changed(&mut self) -> Result<Option<Token>, Error> {
+        let change = || Some(self.term()).filter(|term| *term != self.reported_term);
+        self.reported_term = self.campaign.wait_for(change).await?;
+        Ok(self.reported_term)
+    }
+
+    /// Waits until a campaign fails, and returns the error. The candidacy goes on.
+    ///
+    /// An error that is not [retryable](Error::is_retryable), such as a missing permission, repeats until its cause is
+    /// mended. If the candidacy has ended, the result is the error of [`changed`](Self::changed).
+    ///
+    /// # Cancelling
+    /// Nothing is missed. The latest error is kept until one clone takes it, or until a term begins.
+    #[must_use = "this is the error of a campaign"]
+    pub async fn next_error(&self) -> Error {
+        let (Ok(error) | Err(error)) = self.campaign.wait_for(|| lock(&self.campaign.state).error.take()).await;
+        error
+    }
+
+    /// Ends the candidacy of all clones for good, and waits until the next candidate can take over.
+    ///
+    /// [`is_leader`](Self::is_leader) is false before the request is sent. A candidate that does not lead waits for at
+    /// most one response limit.
+    ///
+    /// # Errors
+    /// If the candidate leads, the errors of [`MutexGuard::unlock`](crate::MutexGuard::unlock). It has resigned anyway.
+    ///
+    /// # Cancelling
+    /// The resignation continues in the background.
+    pub async fn resign(&self) -> Result<(), Error> {
+        if let Some(guard) = self.campaign.end().filter(|guard| guard.loss().is_none()) {
+            return guard.unlock().await.map(drop);
+        }
+        self.campaign.withdrawn.wait().await;
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Candidacy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Candidacy")
+            .field("name", &self.campaign.queue.target.name)
+            .field("term", &self.term())
+            .finish_non_exhaustive()
+    }
+}
+
+struct ResignOnDrop(Arc<Campaign>);
+
+impl Drop for ResignOnDrop {
+    fn drop(&mut self) {
+        drop(self.0.end());
+    }
+}
+
+/// What the handles share with the task.
+struct Campaign {
+    queue: Arc<WaitQueue>,
+    state: Mutex<CampaignState>,
+    changed: Notify,
+    /// Set when the task has left the server's queue, or has stopped waiting for that.
+    withdrawn: SetOnce<()>,
+}
+
+/// Dropping a guard or reading its state can wake other tasks, so neither happens while this is locked.
+#[derive(Default)]
+struct CampaignState {
+    term: Option<(Arc<GuardInner>, HoldHandle)>,
+    error: Option<Error>,
+    has_ended: bool,
+    /// Keeps the process from exiting before the task has withdrawn.
+    unflushed: Option<Unflushed>,
+}
+
+impl Campaign {
+    fn update<T>(&self, change: impl FnOnce(&mut CampaignState) -> T) -> T {
+        let result = change(&mut lock(&self.state));
+        self.changed.notify_waiters();
+        result
+    }
+
+    /// Waits until `check` has a result. Fails if the candidacy has ended without one.
+    async fn wait_for<T>(&self, check: impl Fn() -> Option<T>) -> Result<T, Error> {
+        loop {
+            let changed = self.changed.notified();
+            let has_ended = lock(&self.state).has_ended;
+            match check() {
+                Some(result) => return Ok(result),
+                None if has_ended => return self.queue.core.check_open().and(Err(Error::Lost(LossReason::Resigned))),
+                None => changed.await,
+            }
+        }
+    }
+
+    /// Stops the task, and returns the guard of the latest term.
+    fn end(&self) -> Option<Arc<GuardInner>> {
+        self.update(|state| {
+            if !std::mem::replace(&mut state.has_ended, true) {
+                state.unflushed = self.queue.core.flush.begin();
+            }
+            state.term.take().map(|(guard, _)| guard)
+        })
+    }
+
+    async fn run(self: Arc<Self>, request: Request) {
+        let core = &self.queue.core;
+        tokio::select! {
+            biased;
+            _ = self.wait_for(|| None::<()>) => {}
+            () = self.keep_campaigning(&request) => {}
+        }
+        drop(self.end());
+        self.queue.withdrawn(core.settings.response_limit).await;
+        lock(&self.state).unflushed = None;
+        let _ = self.withdrawn.set(());
+    }
+
+    /// Returns when the keeper is closed.
+    async fn keep_campaigning(&self, request: &Request) {
+        let name = &self.queue.target.name;
+        let (mut pauses, mut logged) = (Backoff::new(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE), None);
+        loop {
+            match self.queue.acquire(request).await {
+                Ok(guard) => {
+                    logged = None;
+                    self.lead(guard).await;
+                }
+                Err(Error::Closed) => return,
+                Err(error) => {
+                    if logged.replace(error.clone()).as_ref() != Some(&error) {
+                        tracing::warn!(%name, %error, "campaign failed; retrying");
+                    }
+                    self.update(|state| state.error = Some(error));
+                }
+            }
+            self.pause(pauses.next()).await;
+        }
+    }
+
+    async fn lead(&self, guard: Arc<GuardInner>) {
+        let hold = HoldHandle::of_term(&guard);
+        let mut term = Some((guard, hold.clone()));
+        self.update(|state| {
+            if !state.has_ended {
+                (state.term, state.error) = (term.take(), None);
+            }
+        });
+        drop(term);
+        let reason = hold.lost().await;
+        self.changed.notify_waiters();
+        // The key may still exist, and must stay while the leader's work stops.
+        self.pause(hold.margin()).await;
+        if let Some((guard, _)) = self.update(|state| state.term.take())
+            && reason == LossReason::KeeperClosed
+        {
+            // The keeper releases the hold, and reports that. A second release could overtake it.
+            drop(guard.forget());
+        }
+    }
+
+    async fn pause(&self, length: Duration) {
+        let core = &self.queue.core;
+        core.timeout_at(core.clock_now().plus(length), core.closes()).await;
+    }
+}

@@ -1,0 +1,97 @@
+//! A standing candidacy in outages and pauses, on each store.
+
+use lockkeeper::simulation::{Fault, Matcher};
+use lockkeeper::{Candidacy, Error, Keeper, Refusal};
+use tokio::time::sleep;
+
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{SteeredClock, ms, secs, soon, timed};
+
+fn stand(keeper: &Keeper) -> Candidacy {
+    keeper.election("jobs").stand().unwrap()
+}
+
+/// Checks the candidates every 50 ms. Returns whether one of them leads at the end.
+async fn has_leader_after(seconds: u32, candidates: &[Candidacy]) -> bool {
+    let leaders = || candidates.iter().filter(|one| one.is_leader()).count();
+    for _ in 0..seconds * 20 {
+        sleep(ms(50)).await;
+        assert!(leaders() <= 1, "two holders: {candidates:?}");
+    }
+    leaders() == 1
+}
+
+/// A single campaign gives up after ten seconds.
+#[test(paused, model = STORES)]
+async fn each_candidate_outlasts_an_outage(store: Store) {
+    for (fault, seconds) in [
+        (Fault::RefuseConnection, 14),
+        (Fault::RefuseConnection, 120),
+        (Fault::Lose, 120),
+    ] {
+        let fleet = Fleet::on(store, 1);
+        let mut candidates = Vec::from_iter((0..3).map(|_| stand(&fleet.process(Keeper::builder()).1)));
+        assert!(has_leader_after(1, &candidates).await);
+        let outage = fleet.network.on(Matcher::any()).inject(fault);
+        assert_eq!(has_leader_after(seconds, &candidates).await, seconds < 30);
+        outage.remove();
+        while !candidates.is_empty() {
+            assert!(has_leader_after(40, &candidates).await, "{fault:?} for {seconds} s");
+            candidates.retain(|candidate| !candidate.is_leader());
+        }
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_leader_that_is_cut_off_steps_down_first_and_stands_by(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let mut first = stand(&keeper);
+    let term = first.changed().await.unwrap();
+    let both = [first, stand(&fleet.process(Keeper::builder()).1)];
+    link.partition();
+    assert!(has_leader_after(60, &both).await && both[1].term() > term);
+    assert!(soon("an error", both[0].next_error()).await.is_unreachable());
+    link.heal();
+    assert!(has_leader_after(15, &both).await);
+    both[1].resign().await.unwrap();
+    assert!(has_leader_after(1, &both).await && both[0].is_leader());
+}
+
+/// No task runs between the jump of the clock and the question.
+#[test(paused, model = STORES)]
+async fn the_clock_alone_ends_a_term(store: Store) {
+    let (fleet, clock) = (Fleet::on(store, 1), SteeredClock::running());
+    let mut candidacy = stand(&fleet.process(Keeper::builder().clock(clock.clone())).1);
+    candidacy.changed().await.unwrap();
+    clock.put_forward(candidacy.hold().unwrap().remaining() - ms(1));
+    assert!(candidacy.is_leader());
+    clock.put_forward(ms(1));
+    assert_eq!((candidacy.is_leader(), candidacy.term()), (false, None));
+}
+
+#[test(paused, model = STORES)]
+async fn a_lasting_error_is_reported_and_retried_slowly(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let refusing = fleet.network.on(Matcher::requests()).refuse(Refusal::Permission);
+    let mut candidacy = stand(&fleet.process(Keeper::builder()).1);
+    let error = soon("an error", candidacy.next_error()).await;
+    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    sleep(secs(60)).await;
+    assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
+    refusing.remove();
+    assert!(soon("a term", candidacy.changed()).await.unwrap().is_some());
+}
+
+#[test(paused, model = STORES)]
+async fn a_standby_resigns_in_time_without_its_server(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let mut leader = stand(&fleet.process(Keeper::builder()).1);
+    leader.changed().await.unwrap();
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let standby = stand(&keeper);
+    sleep(secs(1)).await;
+    link.partition();
+    let (resigned, took) = timed(standby.resign()).await;
+    assert!(resigned.is_ok() && took <= ms(2_010), "{resigned:?} after {took:?}");
+}

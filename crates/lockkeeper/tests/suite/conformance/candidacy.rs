@@ -1,0 +1,129 @@
+//! A standing candidacy: it leads one term after another, until it resigns.
+
+use std::time::Duration;
+
+use lockkeeper::{Candidacy, Error, Keeper, LossReason, Token};
+use tokio::time::{Instant, timeout};
+
+use super::capability::Capability;
+use super::timing::let_others_run;
+use super::{Stage, Stages};
+use crate::fixture::{ms, soon};
+
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+
+/// The default lease, within which a leader learns of a loss.
+const LEASE: Duration = Duration::from_secs(30);
+
+const RESIGNED: Error = Error::Lost(LossReason::Resigned);
+
+async fn elected(candidacy: &mut Candidacy) -> Token {
+    soon("a term", candidacy.changed()).await.unwrap().expect("a term")
+}
+
+async fn standing(keeper: &Keeper) -> Candidacy {
+    let candidacy = keeper.election("jobs").stand().unwrap();
+    let_others_run(keeper).await;
+    candidacy
+}
+
+#[test(on = STAGES.core())]
+async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let mut leader = first.election("jobs").candidate("one").stand().unwrap();
+    let term = elected(&mut leader).await;
+    let mut standby = standing(&second).await;
+    let seen = second.election("jobs").leader().await.unwrap().unwrap();
+    assert_eq!((seen.candidate.as_str(), Some(seen.term)), ("one", leader.term()));
+    assert!(leader.is_leader() && !standby.is_leader(), "two holders");
+
+    let (hold, clone) = (leader.hold().unwrap(), leader.clone());
+    let (reason, resigned) = tokio::join!(soon("the end of the term", hold.lost()), clone.resign());
+    assert_eq!((reason, resigned), (LossReason::Resigned, Ok(())));
+    assert!(!leader.is_leader(), "two holders");
+    assert!(elected(&mut standby).await > term, "a token has fallen");
+    assert_eq!(
+        [leader.changed().await, leader.changed().await],
+        [Ok(None), Err(RESIGNED)]
+    );
+    assert_eq!(soon("a second resignation", leader.resign()).await, Ok(()));
+}
+
+#[test(on = STAGES)]
+async fn the_last_clone_resigns_when_it_is_dropped(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let mut leader = standing(&first).await;
+    let (term, clone) = (elected(&mut leader).await, leader.clone());
+    drop((leader, first));
+    let mut standby = standing(&second).await;
+    assert_eq!((clone.term(), standby.term()), (Some(term), None));
+    drop(clone);
+    assert!(elected(&mut standby).await > term, "a token has fallen");
+}
+
+#[test(on = STAGES)]
+async fn a_standby_that_has_withdrawn_is_not_elected(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let leadership = first.election("jobs").campaign().await.unwrap();
+    drop(standing(&second).await);
+    let mut resigned = standing(&second).await;
+    assert_eq!(soon("the resignation", resigned.resign()).await, Ok(()));
+    leadership.unlock().await.unwrap();
+    elected(&mut standing(&first).await).await;
+    assert_eq!(resigned.changed().await, Err(RESIGNED));
+}
+
+#[test(on = STAGES.shared_layer())]
+async fn closing_the_keeper_ends_its_candidacies(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let mut leader = standing(&keeper).await;
+    elected(&mut leader).await;
+    let mut standby = standing(&keeper).await;
+    assert_eq!(keeper.close().await.freed, ["jobs"]);
+    assert_eq!(leader.changed().await, Ok(None));
+    for candidacy in [&mut leader, &mut standby] {
+        assert_eq!(soon("the end", candidacy.changed()).await, Err(Error::Closed));
+    }
+    assert_eq!(keeper.election("jobs").stand().err(), Some(Error::Closed));
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_deposed_leader_campaigns_again(stage: Stage) {
+    let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
+    let mut leader = standing(&keeper).await;
+    let (term, hold) = (elected(&mut leader).await, leader.hold().unwrap());
+    assert_eq!(operator.force_unlock("jobs").await, Ok(true));
+    assert_eq!(timeout(LEASE, leader.changed()).await, Ok(Ok(None)));
+    assert!(elected(&mut leader).await > term, "a token has fallen");
+    // The candidacy has dropped that term's guard, and work that looks late must still stop.
+    assert_eq!(soon("the old term", hold.lost()).await, LossReason::GoneOnServer);
+    assert_eq!(leader.owner(term), None);
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn the_next_term_begins_only_after_the_margin(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let mut leader = first
+        .election("jobs")
+        .max_hold(ms(5_000))
+        .margin(ms(800))
+        .stand()
+        .unwrap();
+    elected(&mut leader).await;
+    let mut standby = standing(&second).await;
+    assert_eq!(leader.changed().await, Ok(None));
+    let lost = Instant::now();
+    elected(&mut standby).await;
+    assert!((ms(800)..ms(1_000)).contains(&lost.elapsed()), "{:?}", lost.elapsed());
+}
+
+#[test(on = STAGES.shared_layer())]
+async fn invalid_options_are_refused_at_once(stage: Stage) {
+    let keeper = stage.keeper().await;
+    for election in [
+        keeper.election(""),
+        keeper.election("jobs").candidate("x".repeat(2_000)),
+    ] {
+        assert!(matches!(election.stand(), Err(Error::Invalid { .. })));
+    }
+}

@@ -1,0 +1,109 @@
+//! A process that returns from `main` leaves neither a lock nor a place in a queue, without any setting.
+
+use std::future::pending;
+use std::sync::OnceLock;
+
+use lockkeeper::Keeper;
+use lockkeeper_testkit::Process;
+use lockkeeper_testkit::lanes::{self, Runtime};
+
+use super::capability::Capability;
+use super::{Stage, Stages};
+use crate::fixture::{SOON, spawn, until};
+
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+
+const URL: &str = "LOCKKEEPER_TEST_URL";
+const SHAPE: &str = "LOCKKEEPER_TEST_SHAPE";
+
+/// A `main` that returns when its input ends. The lock is named after the shape of the program.
+#[test(worker)]
+fn program() {
+    static KEEPER: OnceLock<Keeper> = OnceLock::new();
+    let [url, shape] = [URL, SHAPE].map(|name| std::env::var(name).unwrap());
+    let runtime = if shape.ends_with("one thread") {
+        Runtime::CurrentThread
+    } else {
+        Runtime::MultiThread
+    };
+    runtime.block_on(Box::pin(async {
+        let keeper = Keeper::connect(&url).await.unwrap();
+        let mutex = keeper.mutex(&shape);
+        let _guard;
+        match shape.split(',').next().unwrap() {
+            "guard first" => _guard = mutex.lock().await.unwrap(),
+            "keeper first" => {
+                drop(keeper);
+                _guard = mutex.lock().await.unwrap();
+            }
+            "static keeper" => {
+                KEEPER.set(keeper).unwrap();
+                _guard = mutex.lock().await.unwrap();
+            }
+            "task" => drop(spawn(mutex.lock().await.unwrap().run(|_| pending::<()>()))),
+            "waiter" => drop(spawn(async move { mutex.lock().await })),
+            "candidate" => {
+                let candidacy = keeper.election(&shape).stand().unwrap();
+                spawn(async move { candidacy.next_error().await });
+            }
+            other => panic!("no shape {other}"),
+        }
+        let input = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
+        input.await.unwrap();
+    }));
+}
+
+fn start(url: &str, shape: &str) -> Process {
+    let mut command = lanes::worker("conformance::exit::program");
+    command.env(URL, url).env(SHAPE, shape);
+    Process::from_command(command).unwrap()
+}
+
+async fn let_return(mut program: Process) {
+    program.close_input();
+    assert!(program.wait(SOON).await.unwrap().success());
+}
+
+#[test(on = STAGES.timed())]
+async fn returning_from_main_frees_the_lock(stage: Stage) {
+    let Some(url) = stage.url() else { return };
+    let (keeper, mut still_held) = (stage.keeper().await, Vec::new());
+    for shape in [
+        "guard first",
+        "guard first, one thread",
+        "keeper first",
+        "static keeper",
+        "task",
+        "task, one thread",
+        "candidate",
+    ] {
+        let (program, is_held) = (start(url, shape), async || {
+            keeper.inspect(shape).await.unwrap().is_held()
+        });
+        until("the hold", is_held).await;
+        let_return(program).await;
+        still_held.extend(is_held().await.then_some(shape));
+    }
+    assert_eq!(still_held, [""; 0]);
+}
+
+#[test(on = STAGES.timed())]
+async fn returning_from_main_leaves_the_queue(stage: Stage) {
+    // Redis skips a waiter whose connection has closed.
+    let Some(url) = stage.url().filter(|_| stage.has_sessions()) else {
+        return;
+    };
+    let keeper = stage.keeper().await;
+    for shape in ["waiter", "waiter, one thread", "candidate"] {
+        let _guard = match shape {
+            "candidate" => keeper.election(shape).campaign().await.unwrap(),
+            _ => keeper.mutex(shape).lock().await.unwrap(),
+        };
+        let (program, waiters) = (start(url, shape), async || {
+            keeper.inspect(shape).await.unwrap().waiting.len()
+        });
+        until("the waiter", async || waiters().await == 1).await;
+        let_return(program).await;
+        assert_eq!(waiters().await, 0, "{shape}");
+    }
+}

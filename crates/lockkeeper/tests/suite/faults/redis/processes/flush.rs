@@ -1,0 +1,65 @@
+//! Which thread waits for a release that the server does not answer, and for how long.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use lockkeeper::{Keeper, Layout, MutexGuard};
+
+use crate::fixture::{Bed, PATIENCE, SOON, ms, spawn, until};
+
+/// A holder on a frozen server.
+async fn stuck(flush_limit: Duration) -> (Bed, Keeper, MutexGuard) {
+    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_limit(flush_limit));
+    let keeper = builder.connect(&bed.server().url()).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    bed.server().freeze();
+    (bed, keeper, guard)
+}
+
+/// How long a thread lives that only drops `value`.
+fn time_to_end(value: impl Send + 'static) -> Duration {
+    let began = Instant::now();
+    thread::spawn(|| drop(value)).join().unwrap();
+    began.elapsed()
+}
+
+#[test(timed)]
+async fn the_end_of_a_thread_waits_for_the_limit_at_most() {
+    let (_bed, _keeper, guard) = stuck(ms(300)).await;
+    let waited = time_to_end(guard);
+    assert!((ms(300)..SOON).contains(&waited), "{waited:?}");
+}
+
+#[test(timed)]
+async fn the_last_keeper_waits_for_the_release_of_another_thread() {
+    let (_bed, keeper, guard) = stuck(ms(300)).await;
+    let began = Instant::now();
+    drop(guard);
+    assert!(time_to_end(keeper) < SOON && began.elapsed() >= ms(300));
+}
+
+#[test(timed)]
+async fn nothing_waits_without_a_release_or_after_closing() {
+    let (bed, keeper, guard) = stuck(PATIENCE).await;
+    assert!(time_to_end(keeper) < SOON);
+    bed.server().thaw();
+    guard.unlock().await.unwrap();
+
+    let (_bed, keeper, guard) = stuck(PATIENCE).await;
+    assert!(keeper.close_within(ms(1)).await.timed_out);
+    assert!(time_to_end((guard, keeper)) < SOON);
+}
+
+#[test(timed = [true, false])]
+async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
+    let (bed, keeper, guard) = stuck(PATIENCE).await;
+    let (began, dropping) = (Instant::now(), async move { drop((guard, keeper)) });
+    if is_task {
+        spawn(dropping).await.unwrap();
+    } else {
+        dropping.await;
+    }
+    assert!(began.elapsed() < SOON);
+    bed.server().thaw();
+    until("the release", async || !bed.is_locked("a").await).await;
+}
