@@ -22,12 +22,17 @@ pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 
 /// The members of one etcd cluster or ZooKeeper ensemble, or a PostgreSQL primary and its standbys.
 pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
-    /// Connects to a member and opens a new session.
-    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>>;
+    /// Connects to a member and opens a new session. The servers may grant another timeout.
+    fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>>;
 
     /// Connects to a member without a session. Returns `None` if every connection to the store has one.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// Ends the connections that outlive sessions, because the keeper closes.
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
@@ -41,6 +46,14 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 
     /// Reads a name like [`read`](Self::read), with the optional fields of its entries as far as they are known.
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
+
+    /// Reads several names, without the entries of sessions that have expired. See also [`NameChange::may_lag`].
+    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
+
+    /// Waits for any change under a name after `seen`, which [`look`](Self::look) has returned.
+    ///
+    /// It may also end without a change. It fails when the connection breaks or stops responding.
+    fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent>;
 
     /// Returns the next page of the names that start with `prefix`. It may include other names.
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page>;
@@ -72,6 +85,11 @@ pub(crate) trait Session: NameAccess {
 
     /// Lists the entries that end with this session, each with its name. The list may lag, and lack optional fields.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;
+
+    /// A number that rises from 0 when a restore may have brought back removed entries. `None` if the store cannot tell.
+    fn restores(&self) -> SessionFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// Sends a sign of life, and confirms in the proof whatever the reply proves.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
@@ -124,6 +142,7 @@ pub(crate) struct NameChange {
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "all reads are like that"))]
     pub(crate) must_be_durable: bool,
     /// Allows the snapshot of a name without a record to be an [excerpt](super::snapshot::excerpt) for this owner id.
+    /// For a semaphore, it allows [counting](Snapshot::older_permits) the permits before the first of this owner id.
     pub(crate) excerpt_for: Option<Owner>,
     /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
     pub(crate) if_record: Option<Option<u64>>,
@@ -151,6 +170,18 @@ impl NameChange {
             record: None,
             is_record_ephemeral: false,
         }
+    }
+
+    /// One change for each name, which writes nothing.
+    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    pub(crate) fn reads(names: &[Name], may_lag: bool) -> Vec<Self> {
+        names
+            .iter()
+            .map(|name| Self {
+                may_lag,
+                ..Self::of(name)
+            })
+            .collect()
     }
 
     /// A change that writes nothing, and reads only what concerns the lock of `owner`.

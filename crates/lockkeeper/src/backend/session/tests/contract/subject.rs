@@ -49,7 +49,10 @@ impl Subject {
                 let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
                 server.sql(&crate::postgres::schema(&schema).unwrap()).await;
                 let relay = server.relay();
-                let url = format!("{}?schema={schema}", PostgresServer::url_of(&[relay.address()]));
+                let url = format!(
+                    "{}?lockkeeper-schema={schema}",
+                    PostgresServer::url_of(&[relay.address()])
+                );
                 (Flavour::Postgres, url, relay)
             }
             Where::Real(flavour) => {
@@ -125,7 +128,7 @@ impl Subject {
     }
 
     pub(super) async fn open(&self) -> Arc<dyn Session> {
-        self.driver().open().await.unwrap()
+        self.driver().open(HOUR).await.unwrap()
     }
 
     /// Holds back the next commit that contains `text`.
