@@ -100,8 +100,9 @@ impl Candidacy {
 
     /// Waits until [`term`](Self::term) differs from what this clone has returned last, and returns it.
     ///
-    /// The first call waits until the candidate leads. Like a watch channel, it yields only the latest state, so one
-    /// term may follow another without a `None` between them.
+    /// The first call waits until the candidate leads. A clone starts from what its original has returned last.
+    ///
+    /// Like a watch channel, it yields only the latest state, so one term may follow another without a `None`.
     ///
     /// # Errors
     /// Only if the candidacy has ended, and after the end of its last term was reported. An outage is no error.

@@ -122,7 +122,14 @@ async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(fl
         for run in 0..40 {
             let process = fresh(&site);
             let job = process.job_lock(format!("old:job{run}")).at_least(secs(30));
-            job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+            job.try_start()
+                .await
+                .unwrap()
+                .started()
+                .unwrap()
+                .unlock()
+                .await
+                .unwrap();
             process
                 .semaphore(format!("old:permits{run}"))
                 .try_set_permits_for(1, secs(30))
