@@ -45,6 +45,9 @@ impl Acquired {
     fn of_term(candidacy: Candidacy) -> Option<Self> {
         let handle = candidacy.hold()?;
         let owner = candidacy.owner(handle.token())?;
+        // The command runs for this term only, so the candidacy must not win another.
+        let (lost, deposed) = (handle.lost(), candidacy.clone());
+        tokio::spawn(lost.then(|_| async move { drop(deposed.resign().await) }));
         Some(Self {
             names: vec![held_name((handle.name(), handle.token()), &owner)],
             handle,

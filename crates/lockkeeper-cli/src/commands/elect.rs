@@ -78,10 +78,10 @@ impl Campaign<'_> {
         };
         let is_unconfirmed = match holder.finish(true) {
             Some(Ok(_)) => false,
-            Some(Err(Error::Lost(reason))) => reason == LossReason::GoneOnServer && !was_lost,
+            Some(Err(Error::Lost(reason))) => reason == LossReason::GoneOnServer,
             _ => true,
         };
-        if was_held && is_unconfirmed {
+        if was_held && !was_lost && is_unconfirmed {
             print_error("the server did not confirm the resignation; the term will expire with its lease");
         }
         next

@@ -203,6 +203,8 @@ async fn hold_until_finished(
     // If one of several locks is lost, the others may still have a whole lease.
     let left = lease_of_several.unwrap_or_else(|| acquired.handle.remaining());
     let until = Instant::now() + left.clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
+    // A resignation waits until no view of its term is left.
+    drop(acquired.handle);
     let released = tokio::time::timeout_at(until, (acquired.release)(ran)).await;
     let released = released.unwrap_or_else(|_| {
         Err(Error::OutcomeUnknown {

@@ -4,13 +4,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Notify, SetOnce};
+use tokio::sync::{Notify, SetOnce, oneshot};
 
 use super::hold_handle::HoldHandle;
 use crate::base::backoff::Backoff;
 use crate::base::lock;
 use crate::base::token::Token;
 use crate::error::{Error, LossReason};
+use crate::service::OnDrop;
 use crate::service::attempt::Request;
 use crate::service::flush::Unflushed;
 use crate::service::hold::HoldState;
@@ -57,7 +58,18 @@ impl Candidacy {
             changed: Notify::new(),
             withdrawn: SetOnce::new(),
         });
-        queue.core.executor.spawn(Arc::clone(&campaign).run(request));
+        let (running, dropped) = (Arc::clone(&campaign), Arc::clone(&campaign));
+        // The runtime of an embedded keeper may end before the task does.
+        let ended = OnDrop::new(move || {
+            dropped.end();
+            drop(dropped.update(|state| (state.term.take(), state.unflushed.take())));
+            drop(dropped.withdrawn.set(Err(Error::Closed)));
+        });
+        queue.core.executor.spawn(async move {
+            let result = running.run(&request).await;
+            drop(running.withdrawn.set(result));
+            drop(ended);
+        });
         Self {
             _resignation: Arc::new(ResignOnDrop(Arc::clone(&campaign))),
             campaign,
@@ -83,10 +95,14 @@ impl Candidacy {
 
     /// A view of the current term, for work that must stop with it. `None` unless this candidate leads now.
     ///
-    /// Its [`lost`](HoldHandle::lost) completes however the term ends, also by a resignation.
+    /// Its [`lost`](HoldHandle::lost) completes however the term ends, also by a resignation. Keep the view until
+    /// the work has stopped, because a [resignation](Self::resign) waits for that.
     #[must_use]
     pub fn hold(&self) -> Option<HoldHandle> {
-        let hold = lock(&self.campaign.state).term.as_ref()?.1.clone();
+        let hold = {
+            let state = lock(&self.campaign.state);
+            state.term.as_ref().filter(|_| !state.has_ended)?.hold.clone()
+        };
         (!matches!(hold.state(), HoldState::Lost(_))).then_some(hold)
     }
 
@@ -94,7 +110,7 @@ impl Candidacy {
     #[must_use]
     pub fn owner(&self, term: Token) -> Option<String> {
         let state = lock(&self.campaign.state);
-        let (guard, _) = state.term.as_ref()?;
+        let guard = &state.term.as_ref()?.guard;
         (guard.token == term).then(|| guard.hold.owner().as_str().to_owned())
     }
 
@@ -132,20 +148,23 @@ impl Candidacy {
 
     /// Ends the candidacy of all clones for good, and waits until the next candidate can take over.
     ///
-    /// [`is_leader`](Self::is_leader) is false before the request is sent. A candidate that does not lead waits for at
-    /// most one response limit.
+    /// [`is_leader`](Self::is_leader) is false at once. The leader's work then gets time to stop: the term is released
+    /// when all views from [`hold`](Self::hold) are dropped, or after the [margin](crate::Election::margin) at the
+    /// latest. The candidacy does not know of work without such a view, so stop that before you resign.
     ///
     /// # Errors
-    /// If the candidate leads, the errors of [`MutexGuard::unlock`](crate::MutexGuard::unlock). It has resigned anyway.
+    /// The candidacy has ended anyway.
+    /// - If the candidate leads, the errors of [`MutexGuard::unlock`](crate::MutexGuard::unlock).
+    /// - Otherwise [`Error::OutcomeUnknown`] if it has not left the server's queue within the response limit.
     ///
     /// # Cancelling
     /// The resignation continues in the background.
     pub async fn resign(&self) -> Result<(), Error> {
-        if let Some(guard) = self.campaign.end().filter(|guard| guard.loss().is_none()) {
-            return guard.unlock().await.map(drop);
+        if self.campaign.queue.core.flush.is_inherited() {
+            return Err(Error::Lost(LossReason::Forked));
         }
-        self.campaign.withdrawn.wait().await;
-        Ok(())
+        self.campaign.end();
+        self.campaign.withdrawn.wait().await.clone()
     }
 }
 
@@ -162,7 +181,7 @@ struct ResignOnDrop(Arc<Campaign>);
 
 impl Drop for ResignOnDrop {
     fn drop(&mut self) {
-        drop(self.0.end());
+        self.0.end();
     }
 }
 
@@ -171,18 +190,25 @@ struct Campaign {
     queue: Arc<WaitQueue>,
     state: Mutex<CampaignState>,
     changed: Notify,
-    /// Set when the task has left the server's queue, or has stopped waiting for that.
-    withdrawn: SetOnce<()>,
+    /// The result of the resignation.
+    withdrawn: SetOnce<Result<(), Error>>,
 }
 
 /// Dropping a guard or reading its state can wake other tasks, so neither happens while this is locked.
 #[derive(Default)]
 struct CampaignState {
-    term: Option<(Arc<GuardInner>, HoldHandle)>,
+    term: Option<OwnTerm>,
     error: Option<Error>,
     has_ended: bool,
     /// Keeps the process from exiting before the task has withdrawn.
     unflushed: Option<Unflushed>,
+}
+
+struct OwnTerm {
+    guard: Arc<GuardInner>,
+    hold: HoldHandle,
+    /// Completes when `hold` and all its clones are dropped.
+    unused: oneshot::Receiver<()>,
 }
 
 impl Campaign {
@@ -205,27 +231,44 @@ impl Campaign {
         }
     }
 
-    /// Stops the task, and returns the guard of the latest term.
-    fn end(&self) -> Option<Arc<GuardInner>> {
-        self.update(|state| {
+    /// Ends the current term for its work, and makes the task resign.
+    fn end(&self) {
+        let hold = {
+            let mut state = lock(&self.state);
             if !std::mem::replace(&mut state.has_ended, true) {
                 state.unflushed = self.queue.core.flush.begin();
             }
-            state.term.take().map(|(guard, _)| guard)
-        })
+            state.term.as_ref().map(|term| term.hold.clone())
+        };
+        hold.iter().for_each(HoldHandle::mark_resigned);
+        self.changed.notify_waiters();
     }
 
-    async fn run(self: Arc<Self>, request: Request) {
-        let core = &self.queue.core;
+    async fn run(&self, request: &Request) -> Result<(), Error> {
+        let (core, name) = (&self.queue.core, &self.queue.target.name);
         tokio::select! {
             biased;
             _ = self.wait_for(|| None::<()>) => {}
-            () = self.keep_campaigning(&request) => {}
+            () = self.keep_campaigning(request) => {}
         }
-        drop(self.end());
-        self.queue.withdrawn(core.settings.response_limit).await;
-        lock(&self.state).unflushed = None;
-        let _ = self.withdrawn.set(());
+        self.end();
+        let term = self.update(|state| state.term.take());
+        if let Some(OwnTerm { guard, hold, unused }) = term {
+            let end_of_margin = core.clock_now().plus(hold.margin());
+            drop(hold);
+            drop(core.timeout_at(end_of_margin, unused).await);
+            match guard.loss() {
+                None => return guard.unlock().await.map(drop),
+                // The keeper releases the hold, and reports that. A second release could overtake it.
+                Some(LossReason::KeeperClosed) => drop(guard.forget()),
+                Some(_) => drop(guard),
+            }
+        }
+        let limit = core.clock_now().plus(core.settings.response_limit);
+        let withdrawn = core.timeout_at(limit, self.queue.withdrawn()).await;
+        withdrawn.ok_or_else(|| Error::OutcomeUnknown {
+            detail: format!("the withdrawal from \"{name}\" was not confirmed in time"),
+        })
     }
 
     /// Returns when the keeper is closed.
@@ -246,13 +289,20 @@ impl Campaign {
                     self.update(|state| state.error = Some(error));
                 }
             }
-            self.pause(pauses.next()).await;
+            let core = &self.queue.core;
+            core.timeout_at(core.clock_now().plus(pauses.next()), core.closes())
+                .await;
         }
     }
 
     async fn lead(&self, guard: Arc<GuardInner>) {
-        let hold = HoldHandle::of_term(&guard);
-        let mut term = Some((guard, hold.clone()));
+        let (core, (in_use, unused)) = (&self.queue.core, oneshot::channel());
+        let hold = HoldHandle::of_term(&guard, in_use);
+        let mut term = Some(OwnTerm {
+            guard,
+            hold: hold.clone(),
+            unused,
+        });
         self.update(|state| {
             if !state.has_ended {
                 (state.term, state.error) = (term.take(), None);
@@ -261,18 +311,11 @@ impl Campaign {
         drop(term);
         let reason = hold.lost().await;
         self.changed.notify_waiters();
-        // The key may still exist, and must stay while the leader's work stops.
-        self.pause(hold.margin()).await;
-        if let Some((guard, _)) = self.update(|state| state.term.take())
-            && reason == LossReason::KeeperClosed
-        {
-            // The keeper releases the hold, and reports that. A second release could overtake it.
-            drop(guard.forget());
+        if !matches!(reason, LossReason::KeeperClosed | LossReason::Resigned) {
+            // The key may still exist, and must stay while the leader's work stops.
+            core.timeout_at(core.clock_now().plus(hold.margin()), core.closes())
+                .await;
+            drop(self.update(|state| state.term.take()));
         }
-    }
-
-    async fn pause(&self, length: Duration) {
-        let core = &self.queue.core;
-        core.timeout_at(core.clock_now().plus(length), core.closes()).await;
     }
 }

@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use tokio::sync::oneshot;
 
 use crate::base::name::Name;
 use crate::base::token::Token;
@@ -47,15 +49,27 @@ impl HoldHandle {
         }
     }
 
-    /// The view of a candidacy's term.
-    pub(super) fn of_term(inner: &Arc<GuardInner>) -> Self {
+    /// The view of a candidacy's term. It drops `in_use` with its last clone.
+    pub(super) fn of_term(inner: &Arc<GuardInner>, in_use: oneshot::Sender<()>) -> Self {
         let view = HoldView {
-            is_term: true,
+            term: Some(TermView {
+                has_resigned: AtomicBool::new(false),
+                _in_use: in_use,
+            }),
             ..HoldView::of(inner)
         };
         Self {
             holds: [view].into(),
             ..Self::new(inner)
+        }
+    }
+
+    /// Ends a term for its work, while the server still has it. A lost term keeps its reason.
+    pub(super) fn mark_resigned(&self) {
+        let view = &self.holds[0];
+        if let (Some(term), HoldState::Held | HoldState::Doubtful) = (&view.term, view.state()) {
+            term.has_resigned.store(true, Ordering::Release);
+            view.hold.changes().notify_waiters();
         }
     }
 
@@ -154,8 +168,13 @@ struct HoldView {
     inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
-    /// Whether a candidacy owns the guard. The work then does not control the release, and must learn of it.
-    is_term: bool,
+    /// Set if a candidacy owns the guard. The work then does not control the release, and must learn of it.
+    term: Option<TermView>,
+}
+
+struct TermView {
+    has_resigned: AtomicBool,
+    _in_use: oneshot::Sender<()>,
 }
 
 impl HoldView {
@@ -164,12 +183,12 @@ impl HoldView {
             inner: Arc::downgrade(inner),
             hold: Arc::clone(&inner.hold),
             core: Arc::clone(inner.core()),
-            is_term: false,
+            term: None,
         }
     }
 
     fn remaining(&self) -> Duration {
-        if self.is_released() {
+        if self.is_released() || self.has_resigned() {
             return Duration::ZERO;
         }
         remaining(&self.hold, &self.core)
@@ -177,12 +196,16 @@ impl HoldView {
 
     fn state(&self) -> HoldState {
         match self.hold.state_here(self.core.now()) {
-            HoldState::Lost(_) if self.is_term && self.hold.is_released() => HoldState::Lost(LossReason::Resigned),
-            state if self.is_term => state,
+            _ if self.has_resigned() => HoldState::Lost(LossReason::Resigned),
+            state if self.term.is_some() => state,
             // After a local hand-off the hold is still valid, but it belongs to the next caller.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
         }
+    }
+
+    fn has_resigned(&self) -> bool {
+        (self.term.as_ref()).is_some_and(|term| term.has_resigned.load(Ordering::Acquire))
     }
 
     fn is_released(&self) -> bool {
@@ -195,7 +218,7 @@ impl HoldView {
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
             if let HoldState::Lost(reason) = self.state() {
-                return (self.is_term || !self.is_released()).then_some(reason);
+                return (self.term.is_some() || !self.is_released()).then_some(reason);
             }
             tokio::select! {
                 biased;

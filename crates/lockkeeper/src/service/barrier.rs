@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::{SetOnce, watch};
 
 use super::Core;
+use super::flush::Unflushed;
 use super::operation::operate_until;
 use super::outage::Patience;
 use super::traffic::RequestClass;
@@ -134,7 +135,7 @@ impl BarrierParticipant {
     }
 
     fn leave(&self) {
-        let _ = self.heartbeat.should_leave.set(());
+        let _ = self.heartbeat.should_leave.set(self.heartbeat.core.flush.begin());
     }
 }
 
@@ -155,7 +156,8 @@ struct BarrierHeartbeat {
     lease: Terms,
     has_limit: bool,
     should_open: SetOnce<()>,
-    should_leave: SetOnce<()>,
+    /// Its value delays the exit of the process until the participant and its task are gone.
+    should_leave: SetOnce<Option<Unflushed>>,
 }
 
 impl BarrierHeartbeat {
@@ -163,7 +165,7 @@ impl BarrierHeartbeat {
         // Leaving comes first, so that a caller that has gone does not complete a round.
         let result = tokio::select! {
             biased;
-            () = self.should_leave.wait() => {
+            _ = self.should_leave.wait() => {
                 if let Some(progress) = self.leave().await {
                     report.send_replace(progress);
                 }

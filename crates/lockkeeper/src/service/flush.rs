@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::Handle;
 
 use crate::base::lock;
 
@@ -27,7 +27,7 @@ struct FlushAtThreadEnd(Vec<(Weak<Flush>, u64)>);
 impl Drop for FlushAtThreadEnd {
     fn drop(&mut self) {
         for (flush, serial) in &self.0 {
-            if let Some(flush) = flush.upgrade() {
+            if let Some(flush) = flush.upgrade().filter(|flush| !flush.is_inherited()) {
                 flush.wait_up_to(*serial);
             }
         }
@@ -38,7 +38,8 @@ impl Drop for FlushAtThreadEnd {
 #[derive(Debug)]
 pub(crate) struct Flush {
     /// How long after its start a release is waited for.
-    pub(super) limit: Duration,
+    limit: Duration,
+    fork: forkguard::Guard,
     state: Mutex<FlushState>,
     changed: Condvar,
 }
@@ -57,14 +58,20 @@ impl Flush {
     pub(super) fn new(limit: Duration) -> Arc<Self> {
         Arc::new(Self {
             limit,
+            fork: forkguard::new(),
             state: Mutex::default(),
             changed: Condvar::new(),
         })
     }
 
+    /// Whether this is a forked child. It lacks the keeper's thread, which may have left the state locked.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.fork.clone().detected_fork()
+    }
+
     /// Makes the end of this thread wait until the returned value is dropped. Returns `None` if flushing is off.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Unflushed> {
-        if self.limit.is_zero() {
+        if self.limit.is_zero() || self.is_inherited() {
             return None;
         }
         let mut state = lock(&self.state);
@@ -72,6 +79,11 @@ impl Flush {
         let serial = state.last_serial;
         state.pending.insert(serial, Instant::now() + self.limit);
         drop(state);
+        self.wait_at_thread_end(serial);
+        Some(Unflushed(Arc::clone(self), serial))
+    }
+
+    fn wait_at_thread_end(self: &Arc<Self>, serial: u64) {
         // Windows runs these destructors under its loader lock, where a thread must not wait for another.
         if !cfg!(windows) {
             // This fails only in a thread that is already ending.
@@ -81,7 +93,6 @@ impl Flush {
                 keepers.push((this, serial));
             });
         }
-        Some(Unflushed(Arc::clone(self), serial))
     }
 
     /// Stops waiting for releases, also for later ones.
@@ -119,17 +130,19 @@ impl Drop for Unflushed {
     }
 }
 
-/// Waits when the keeper's last clone is dropped. That covers the releases of threads that never end.
+/// Makes the thread that drops the keeper's last clone wait. That covers the releases of threads that never end.
 #[derive(Debug)]
 pub(crate) struct FlushOnDrop(pub(crate) Arc<Flush>);
 
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
-        let is_task = tokio::task::try_id().is_some();
-        let drives_tasks = Handle::try_current().is_ok_and(|own| own.runtime_flavor() == RuntimeFlavor::CurrentThread);
-        let leaves_it_to_threads = is_task || (drives_tasks && MAIN_THREAD_FLUSHES);
-        if !leaves_it_to_threads {
-            let serial = lock(&self.0.state).last_serial;
+        if self.0.is_inherited() {
+            return;
+        }
+        let serial = lock(&self.0.state).last_serial;
+        if tokio::task::try_id().is_some() || (MAIN_THREAD_FLUSHES && Handle::try_current().is_ok()) {
+            self.0.wait_at_thread_end(serial);
+        } else {
             self.0.wait_up_to(serial);
         }
     }

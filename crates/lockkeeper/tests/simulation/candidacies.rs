@@ -93,5 +93,8 @@ async fn a_standby_resigns_in_time_without_its_server(store: Store) {
     sleep(secs(1)).await;
     link.partition();
     let (resigned, took) = timed(standby.resign()).await;
-    assert!(resigned.is_ok() && took <= ms(2_010), "{resigned:?} after {took:?}");
+    assert!(
+        matches!(resigned, Err(Error::OutcomeUnknown { .. })) && took <= ms(2_010),
+        "{resigned:?} after {took:?}"
+    );
 }

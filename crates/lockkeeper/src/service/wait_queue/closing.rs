@@ -1,42 +1,56 @@
 //! Empties the wait queues of a keeper that closes, and waits for queues to empty.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::WaitQueue;
 use super::state::{QueueState, ReleaseOutcome};
 use crate::error::LossReason;
+use crate::service::flush::Unflushed;
 use crate::service::{Core, lock};
 
 /// Attempts do not signal their end, which keeps them cheap. So closing polls for it.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl WaitQueue {
-    /// Whether the last waiter has left, while the server may still have its queue entry or a grant for it.
-    fn is_withdrawing(&self) -> bool {
-        let state = lock(&self.state);
-        !state.has_waiters() && (state.is_attempting() || state.is_releasing())
+/// Whether the last waiter has left, while the server may still have its queue entry or a grant for it.
+fn is_withdrawing(state: &QueueState) -> bool {
+    !state.has_waiters() && (state.is_attempting() || state.is_releasing())
+}
+
+/// Delays the exit of the process while a queue withdraws. In a session, its entry would block other processes.
+///
+/// It changes only while the queue's state is locked.
+#[derive(Debug, Default)]
+pub(super) struct WithdrawalFlush {
+    /// Lets all other events skip the mutex.
+    is_pending: AtomicBool,
+    unflushed: Mutex<Option<Unflushed>>,
+}
+
+impl WithdrawalFlush {
+    pub(super) fn begin(&self, state: &QueueState, core: &Core) {
+        if is_withdrawing(state) {
+            *lock(&self.unflushed) = core.flush.begin();
+            self.is_pending.store(true, Ordering::Relaxed);
+        }
     }
 
-    /// Waits for up to `limit` until the server has nothing of a waiter that has left.
-    pub(crate) async fn withdrawn(&self, limit: Duration) {
-        let end = self.core.clock_now().plus(limit);
-        while self.is_withdrawing() && self.core.clock_now() < end {
+    pub(super) fn end_if_withdrawn(&self, state: &QueueState) {
+        if self.is_pending.load(Ordering::Relaxed) && !is_withdrawing(state) {
+            *lock(&self.unflushed) = None;
+            self.is_pending.store(false, Ordering::Relaxed);
+        }
+    }
+}
+
+impl WaitQueue {
+    /// Waits until the server has nothing of a waiter that has left, or of a guard that was dropped.
+    pub(crate) async fn withdrawn(&self) {
+        while is_withdrawing(&lock(&self.state)) {
             self.core.executor.sleep(SETTLE_POLL_INTERVAL).await;
         }
-    }
-
-    /// Delays the exit of the process after a waiter has left. In a session, its entry would block the queue.
-    pub(super) fn flush_withdrawal(self: &Arc<Self>) {
-        if self.is_withdrawing()
-            && let Some(unflushed) = self.core.flush.begin()
-        {
-            let queue = Arc::clone(self);
-            self.core.executor.spawn(async move {
-                queue.withdrawn(queue.core.flush.limit).await;
-                drop(unflushed);
-            });
-        }
+        self.core.releases_settled(&self.target).await;
     }
 }
 

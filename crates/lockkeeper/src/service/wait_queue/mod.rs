@@ -33,6 +33,7 @@ use tokio::task::coop::cooperative;
 use tracing::Instrument;
 
 pub(crate) use self::closing::ClosingQueue;
+use self::closing::WithdrawalFlush;
 pub(crate) use self::guard::GuardInner;
 use self::job::RevocationCounts;
 use self::poll_order::PollOrder;
@@ -65,6 +66,7 @@ pub(crate) struct WaitQueue {
     poll_order: PollOrder,
     /// Read only by a job lock.
     revocations: RevocationCounts,
+    withdrawal: WithdrawalFlush,
 }
 
 impl WaitQueue {
@@ -149,8 +151,10 @@ impl WaitQueue {
         let leave = OnDrop::new(|| {
             // Dropping a guard that has just arrived hands it off or releases it.
             drop(waiter.take());
-            self.update(|state| state.leave(waiter));
-            self.flush_withdrawal();
+            self.update(|state| {
+                state.leave(waiter);
+                self.withdrawal.begin(state, &self.core);
+            });
         });
         // `cooperative` makes a task yield now and then even if its guard is always ready.
         let mut ready = poll_fn(|context| waiter.poll_ready(context));
@@ -326,6 +330,7 @@ impl WaitQueue {
     /// Unlocks the state and runs its commands. A waker can run any code, even the drop of a guard of this queue.
     fn run_commands(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>) {
         let commands = std::mem::take(&mut state.commands);
+        self.withdrawal.end_if_withdrawn(&state);
         drop(state);
         if let Some(attempt) = commands.revoke {
             self.revoke(&attempt);

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Notify;
 
 use super::WaitQueue;
+use super::closing::WithdrawalFlush;
 use super::job::RevocationCounts;
 use super::poll_order::PollOrder;
 use super::state::QueueState;
@@ -63,6 +64,7 @@ impl QueueRegistry {
             changed: Notify::new(),
             poll_order: PollOrder::default(),
             revocations: RevocationCounts::default(),
+            withdrawal: WithdrawalFlush::default(),
             target,
         });
         *entry = Arc::downgrade(&queue);

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use lockkeeper::{Candidacy, Error, Keeper, LossReason, Token};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::capability::Capability;
 use super::timing::let_others_run;
 use super::{Stage, Stages};
-use crate::fixture::{ms, soon};
+use crate::fixture::{ms, soon, spawn};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -37,8 +37,8 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
     assert_eq!((seen.candidate.as_str(), Some(seen.term)), ("one", leader.term()));
     assert!(leader.is_leader() && !standby.is_leader(), "two holders");
 
-    let (hold, clone) = (leader.hold().unwrap(), leader.clone());
-    let (reason, resigned) = tokio::join!(soon("the end of the term", hold.lost()), clone.resign());
+    let (lost, clone) = (leader.hold().unwrap().lost(), leader.clone());
+    let (reason, resigned) = tokio::join!(soon("the end of the term", lost), clone.resign());
     assert_eq!((reason, resigned), (LossReason::Resigned, Ok(())));
     assert!(!leader.is_leader(), "two holders");
     assert!(elected(&mut standby).await > term, "a token has fallen");
@@ -115,6 +115,33 @@ async fn the_next_term_begins_only_after_the_margin(stage: Stage) {
     let lost = Instant::now();
     elected(&mut standby).await;
     assert!((ms(800)..ms(1_000)).contains(&lost.elapsed()), "{:?}", lost.elapsed());
+}
+
+#[test(on = STAGES.in_virtual_time())]
+async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    for (is_lost, time_to_stop) in [(false, ms(300)), (false, LEASE), (true, ms(300))] {
+        let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
+        let mut leader = election.stand().unwrap();
+        elected(&mut leader).await;
+        let hold = leader.hold().unwrap();
+        spawn(async move {
+            hold.lost().await;
+            sleep(time_to_stop).await;
+            drop(hold);
+        });
+        if is_lost {
+            assert_eq!(leader.changed().await, Ok(None));
+        }
+        let (began, expected) = (Instant::now(), time_to_stop.min(ms(800)));
+        let (resigned, early) = tokio::join!(leader.resign(), async {
+            sleep(expected - ms(50)).await;
+            second.election("jobs").leader().await.unwrap()
+        });
+        assert!(early.is_some(), "two holders are possible");
+        assert!(resigned.is_ok() && began.elapsed() < expected + ms(50), "{resigned:?}");
+        assert_eq!(second.election("jobs").leader().await, Ok(None));
+    }
 }
 
 #[test(on = STAGES.shared_layer())]

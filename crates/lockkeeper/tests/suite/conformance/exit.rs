@@ -46,6 +46,7 @@ fn program() {
                 let candidacy = keeper.election(&shape).stand().unwrap();
                 spawn(async move { candidacy.next_error().await });
             }
+            "participant" => drop(spawn(async move { keeper.barrier("participant", 2).wait().await })),
             other => panic!("no shape {other}"),
         }
         let input = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
@@ -106,4 +107,16 @@ async fn returning_from_main_leaves_the_queue(stage: Stage) {
         let_return(program).await;
         assert_eq!(waiters().await, 0, "{shape}");
     }
+}
+
+#[test(on = STAGES.timed())]
+async fn returning_from_main_leaves_a_barrier(stage: Stage) {
+    let Some(url) = stage.url() else { return };
+    let (program, barrier) = (
+        start(url, "participant"),
+        stage.keeper().await.barrier("participant", 2),
+    );
+    until("the participant", async || barrier.waiting().await == Ok(1)).await;
+    let_return(program).await;
+    assert_eq!(barrier.waiting().await, Ok(0));
 }

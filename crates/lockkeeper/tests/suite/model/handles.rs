@@ -70,3 +70,11 @@ async fn an_unpolled_caller_gets_no_expired_hold() {
     let guard = soon("a lock", waiting).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
 }
+
+#[test]
+fn a_candidacy_ends_with_the_runtime_of_its_embedded_keeper() {
+    let runtime = || lockkeeper_testkit::lanes::Runtime::Paused.build();
+    let candidacy = runtime().block_on(async { Keeper::embedded().election("a").stand().unwrap() });
+    let resigned = runtime().block_on(crate::fixture::soon("the resignation", candidacy.resign()));
+    assert_eq!(resigned, Err(Error::Closed));
+}

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Keeper, Layout, MutexGuard};
+use lockkeeper_testkit::lanes::Runtime;
 
 use crate::fixture::{Bed, PATIENCE, SOON, ms, spawn, until};
 
@@ -30,12 +31,20 @@ async fn the_end_of_a_thread_waits_for_the_limit_at_most() {
     assert!((ms(300)..SOON).contains(&waited), "{waited:?}");
 }
 
-#[test(timed)]
-async fn the_last_keeper_waits_for_the_release_of_another_thread() {
+#[test(timed = [true, false])]
+async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: bool) {
     let (_bed, keeper, guard) = stuck(ms(300)).await;
     let began = Instant::now();
     drop(guard);
-    assert!(time_to_end(keeper) < SOON && began.elapsed() >= ms(300));
+    let main = thread::spawn(move || {
+        if is_in_runtime {
+            Runtime::CurrentThread.block_on(Box::pin(async move { drop(keeper) }));
+        } else {
+            drop(keeper);
+        }
+    });
+    main.join().unwrap();
+    assert!((ms(300)..SOON).contains(&began.elapsed()));
 }
 
 #[test(timed)]
@@ -50,7 +59,7 @@ async fn nothing_waits_without_a_release_or_after_closing() {
     assert!(time_to_end((guard, keeper)) < SOON);
 }
 
-#[test(timed = [true, false])]
+#[test(timed = [true, false], multi_thread)]
 async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
     let (bed, keeper, guard) = stuck(PATIENCE).await;
     let (began, dropping) = (Instant::now(), async move { drop((guard, keeper)) });
