@@ -93,8 +93,10 @@ async fn a_standby_resigns_in_time_without_its_server(store: Store) {
     sleep(secs(1)).await;
     link.partition();
     let (resigned, took) = timed(standby.resign()).await;
-    assert!(
-        matches!(resigned, Err(Error::OutcomeUnknown { .. })) && took <= ms(2_010),
-        "{resigned:?} after {took:?}"
+    // Redis stores nothing for a waiting candidate.
+    let is_expected = matches!(
+        (store, &resigned),
+        (None, Ok(())) | (Some(_), Err(Error::OutcomeUnknown { .. }))
     );
+    assert!(is_expected && took <= ms(2_010), "{resigned:?} after {took:?}");
 }
