@@ -8,6 +8,7 @@ pub(crate) mod name;
 pub(crate) mod owner;
 pub(crate) mod pace;
 pub(crate) mod pattern;
+pub(crate) mod per_server;
 pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod task;

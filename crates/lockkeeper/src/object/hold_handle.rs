@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use tokio::sync::oneshot;
 
 use crate::base::name::Name;
 use crate::base::token::Token;
@@ -44,6 +46,30 @@ impl HoldHandle {
             holds: [HoldView::of(inner)].into(),
             names: [(inner.hold.target().name.clone(), inner.token)].into(),
             token: inner.token,
+        }
+    }
+
+    /// The view of a candidacy's term. It drops `in_use` with its last clone.
+    pub(super) fn of_term(inner: &Arc<GuardInner>, in_use: oneshot::Sender<()>) -> Self {
+        let view = HoldView {
+            term: Some(TermView {
+                has_resigned: AtomicBool::new(false),
+                _in_use: in_use,
+            }),
+            ..HoldView::of(inner)
+        };
+        Self {
+            holds: [view].into(),
+            ..Self::new(inner)
+        }
+    }
+
+    /// Ends a term for its work, while the server still has it. A lost term keeps its reason.
+    pub(super) fn mark_resigned(&self) {
+        let view = &self.holds[0];
+        if let (Some(term), HoldState::Held | HoldState::Doubtful) = (&view.term, view.state()) {
+            term.has_resigned.store(true, Ordering::Release);
+            view.hold.changes().notify_waiters();
         }
     }
 
@@ -111,7 +137,8 @@ impl HoldHandle {
 
     /// Completes when the hold is lost, at the deadline at the latest.
     ///
-    /// It never completes if the lock is released normally. The future is cancel safe.
+    /// It never completes if the lock is released normally, except for the [term of a candidacy](crate::Candidacy::hold).
+    /// The future is cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
         let holds = Arc::clone(&self.holds);
         async move {
@@ -141,6 +168,13 @@ struct HoldView {
     inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
+    /// Set if a candidacy owns the guard. The work then does not control the release, and must learn of it.
+    term: Option<TermView>,
+}
+
+struct TermView {
+    has_resigned: AtomicBool,
+    _in_use: oneshot::Sender<()>,
 }
 
 impl HoldView {
@@ -149,11 +183,12 @@ impl HoldView {
             inner: Arc::downgrade(inner),
             hold: Arc::clone(&inner.hold),
             core: Arc::clone(inner.core()),
+            term: None,
         }
     }
 
     fn remaining(&self) -> Duration {
-        if self.is_released() {
+        if self.is_released() || self.has_resigned() {
             return Duration::ZERO;
         }
         remaining(&self.hold, &self.core)
@@ -161,10 +196,16 @@ impl HoldView {
 
     fn state(&self) -> HoldState {
         match self.hold.state_here(self.core.now()) {
+            _ if self.has_resigned() => HoldState::Lost(LossReason::Resigned),
+            state if self.term.is_some() => state,
             // After a local hand-off the hold is still valid, but it belongs to the next caller.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
         }
+    }
+
+    fn has_resigned(&self) -> bool {
+        (self.term.as_ref()).is_some_and(|term| term.has_resigned.load(Ordering::Acquire))
     }
 
     fn is_released(&self) -> bool {
@@ -176,11 +217,8 @@ impl HoldView {
         loop {
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
-            if self.is_released() {
-                return None;
-            }
-            if let HoldState::Lost(reason) = self.hold.state_here(self.core.now()) {
-                return (!self.is_released()).then_some(reason);
+            if let HoldState::Lost(reason) = self.state() {
+                return (self.term.is_some() || !self.is_released()).then_some(reason);
             }
             tokio::select! {
                 biased;
