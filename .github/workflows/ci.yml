@@ -66,6 +66,22 @@ jobs:
           rustup toolchain install "$version" --profile minimal
           cargo "+$version" check --locked --workspace --all-targets --all-features
 
+  oldest-dependencies:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - run: .ci/minimums
+
+  licences-and-sources:
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check licenses sources
+
   # The test kit needs Linux. The packaged library does not, so its doctests and examples run on every system.
   packages:
     strategy:

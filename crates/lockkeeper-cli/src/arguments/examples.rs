@@ -44,11 +44,15 @@ fn matching(path: &str) -> impl Iterator<Item = String> {
     examples.map(|(purpose, line)| format!("  # {purpose}\n  lockkeeper {line}"))
 }
 
+pub(super) fn first_example(path: &str) -> Option<String> {
+    matching(path).next()
+}
+
 /// The examples of a subcommand such as `scripts load`, as indented paragraphs. An empty path means the program.
 #[must_use]
 pub fn examples(path: &str) -> String {
     let paragraphs: Vec<_> = match path {
-        "" => OVERVIEW.iter().filter_map(|path| matching(path).next()).collect(),
+        "" => OVERVIEW.iter().filter_map(|path| first_example(path)).collect(),
         _ => matching(path).collect(),
     };
     paragraphs.join("\n\n")

@@ -13,6 +13,7 @@ mod schema;
 mod scripts;
 mod secret;
 mod server;
+mod tips;
 mod usage;
 mod work;
 

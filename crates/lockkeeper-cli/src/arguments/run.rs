@@ -1,9 +1,10 @@
 //! `lockkeeper run`.
 
 use super::duration::parse_duration;
+use super::examples::first_example;
 use super::server::ServerArguments;
 use super::work::WorkArguments;
-use clap::{Args, ValueEnum};
+use clap::{Args, Command, ValueEnum};
 use std::time::Duration;
 
 /// The maximum number of permits, in the library as in Redisson.
@@ -29,7 +30,7 @@ pub enum Kind {
 pub enum Layout {
     /// A hash, compatible with Redisson
     Redisson,
-    /// One string, SET NAME value NX PX, as most other libraries do
+    /// One string, SET NAME value NX PX, as rslock and most other libraries do
     Plain,
 }
 
@@ -87,9 +88,38 @@ fn long_help() -> String {
     format!("{RUN_NOTES}\n\n{}", crate::exit::TABLE)
 }
 
+/// The arguments that `run -h` shows, each with a text that fits its line.
+const SHORT_HELP: [(&str, &str); 9] = [
+    ("names", "The lock's name; several are acquired together"),
+    ("command", "The command and its arguments"),
+    ("url", "The server's URL"),
+    ("wait", "Give up after this time; 0 tries once"),
+    ("at_least", "Run at most once in this period"),
+    ("busy_code", "The exit code for a busy lock [default: 75]"),
+    ("kind", "The kind of lock"),
+    ("lease", "How long a crash blocks others"),
+    ("verbose", "Report each stage on standard error"),
+];
+
+/// Makes `run -h` fit a screen of 80 columns and 24 lines. `--help` and other subcommands stay as they are.
+pub(super) fn with_short_help(command: Command) -> Command {
+    if command.get_name() != "run" {
+        return command;
+    }
+    let example = first_example("run").unwrap_or_default();
+    let end = format!("Examples:\n{example}\n\n'--help' has more options, more examples and the exit codes.");
+    command.after_help(end).mut_args(|argument| {
+        let long = argument.get_long_help().or(argument.get_help()).cloned();
+        match SHORT_HELP.iter().find(|(id, _)| argument.get_id() == id) {
+            Some((_, short)) => argument.help(*short).long_help(long.unwrap_or_default()),
+            None => argument.hide_short_help(true),
+        }
+    })
+}
+
 /// `lockkeeper run`.
 #[derive(Debug, Args)]
-#[command(after_long_help = long_help(), after_help = crate::exit::TABLE)]
+#[command(after_long_help = long_help())]
 pub struct RunArguments {
     /// The server to connect to.
     #[command(flatten)]

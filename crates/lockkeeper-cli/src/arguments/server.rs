@@ -23,13 +23,13 @@ pub struct ServerArguments {
     /// The server's address.
     #[arg(
         long,
-        help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=WORD:&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?lockkeeper-schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
+        help = "The server's URL, such as redis://host or postgres://user@host/database",
+        long_help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=WORD:&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?lockkeeper-schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
         env = URL_VARIABLE,
         hide_env_values = true,
-        value_name = "URL",
-        default_value = "redis://127.0.0.1:6379"
+        value_name = "URL"
     )]
-    pub url: String,
+    pub url: Option<String>,
 
     /// A file whose first line is the server's password, read for each connection (or set LOCKKEEPER_PASSWORD)
     #[arg(long, value_name = "FILE")]
@@ -50,9 +50,10 @@ impl ServerArguments {
     ///
     /// # Errors
     ///
-    /// The file cannot be read or is empty, or the URL is invalid. The error never contains the URL.
+    /// The file cannot be read or is empty, or the URL is missing or invalid. The error never contains the URL.
     pub fn resolve(&self) -> Result<Server, ServerError> {
-        Server::resolve(&self.url, self.password_file.as_deref())
+        let url = self.url.as_deref().filter(|url| !url.trim().is_empty());
+        Server::resolve(url.ok_or(ServerError::NoUrl)?, self.password_file.as_deref())
     }
 }
 
@@ -78,6 +79,12 @@ pub enum ServerError {
         /// The I/O error.
         problem: std::io::Error,
     },
+    /// No URL is given. A default would lock on another server than the other clients do.
+    #[error(
+        "no server is given; set LOCKKEEPER_URL or pass --url, with the URL that the lock's other users have, such as \
+         redis://host or postgres://user@host/database (cron and sudo do not pass your variables on)"
+    )]
+    NoUrl,
     /// The URL is invalid.
     #[error(transparent)]
     Url(#[from] lockkeeper::Error),
@@ -100,6 +107,13 @@ impl Server {
             password,
             password_file: password_file.filter(|path| path.is_file()).map(Path::to_owned),
         })
+    }
+
+    /// Makes other clients see this holder as `program`, unless the URL has a `client-name`.
+    #[must_use]
+    pub fn for_program(mut self, program: &str) -> Self {
+        self.url = self.url.or_client_name(program);
+        self
     }
 
     /// Returns a credentials function that reads the password file again, or `None` if the password is fixed.
@@ -187,7 +201,7 @@ mod tests {
     #[test]
     fn debug_output_hides_the_password() {
         let arguments = ServerArguments {
-            url: "redis://:canary@host".to_owned(),
+            url: Some("redis://:canary@host".to_owned()),
             password_file: None,
         };
         assert!(!format!("{arguments:?}").contains("canary"));

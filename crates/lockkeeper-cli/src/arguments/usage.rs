@@ -1,6 +1,8 @@
 //! Parses the command line and reports usage errors.
 
 use super::examples::with_examples;
+use super::run::with_short_help;
+use super::tips::with_tips;
 use super::{Arguments, Command, Kind, Layout, RunArguments};
 use crate::exit::Exit;
 use crate::output::{colour_wanted, sanitized};
@@ -58,11 +60,13 @@ impl UsageError {
 #[must_use]
 pub fn command() -> clap::Command {
     let coloured = colour_wanted(io::stdout().is_terminal()) && colour_wanted(io::stderr().is_terminal());
-    with_examples(Arguments::command(), "").color(if coloured {
-        ColorChoice::Auto
-    } else {
-        ColorChoice::Never
-    })
+    with_examples(Arguments::command(), "")
+        .mut_subcommands(with_short_help)
+        .color(if coloured {
+            ColorChoice::Auto
+        } else {
+            ColorChoice::Never
+        })
 }
 
 /// Parses the command line. The first word is the program's name.
@@ -71,7 +75,9 @@ pub fn command() -> clap::Command {
 ///
 /// Bad usage, or a request for help or the version.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageError> {
-    let matches = command().try_get_matches_from(words).map_err(UsageError)?;
+    let words = Vec::from_iter(words);
+    let matches = command().try_get_matches_from(&words);
+    let matches = matches.map_err(|error| UsageError(with_tips(error, &words)))?;
     let arguments = Arguments::from_arg_matches(&matches).map_err(UsageError)?;
     check(&arguments)?;
     Ok(arguments)
@@ -89,8 +95,8 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
             return Err("--layout plain requires --as mutex");
         }
     }
-    if run.any && (run.kind != Kind::Mutex || run.layout != Layout::Redisson || run.at_least.is_some()) {
-        return Err("--any chooses among ordinary mutexes; leave out --as, --layout and --at-least");
+    if run.any && (run.kind != Kind::Mutex || run.at_least.is_some()) {
+        return Err("--any chooses among ordinary mutexes; leave out --as and --at-least");
     }
     let names = run.all_names();
     if HashSet::<_>::from_iter(&names).len() < names.len() {
@@ -247,7 +253,6 @@ mod tests {
             "run --at-least 5m a b -- true",
             "run --any a a -- true",
             "run --any --as fair a b -- true",
-            "run --any --layout plain a b -- true",
             "run --any --at-least 5m a -- true",
             "run --as permit --permits 0 n -- true",
             "run --as permit --permits 2147483648 n -- true",

@@ -61,6 +61,19 @@ impl WorkArguments {
         words
     }
 
+    /// The command's name without its folder. It leaves out the arguments, which may contain secrets.
+    #[must_use]
+    pub fn program(&self) -> &str {
+        let command = self.command.first().and_then(|word| word.to_str());
+        let word = command.and_then(|command| command.split_whitespace().next());
+        // A script can also begin with an assignment, such as that of a password.
+        let is_path = |word: &&str| word.chars().all(|one| one.is_alphanumeric() || "/._-+~@".contains(one));
+        let name = word
+            .filter(is_path)
+            .and_then(|path| path.rsplit('/').find(|part| !part.is_empty()));
+        name.unwrap_or(if self.shell { "sh" } else { "lockkeeper" })
+    }
+
     /// The lease that `--lease` and `--fixed` describe.
     #[must_use]
     pub fn to_lease(&self) -> Lease {

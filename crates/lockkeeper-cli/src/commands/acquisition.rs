@@ -124,8 +124,10 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
             }
             all(&|set, name| set.permit(keeper.semaphore(name)))
         }
-        LockType::AnyMutex => {
-            let guard = with_settings!(keeper.any_mutex(names), request).lock().await?;
+        LockType::AnyMutex(layout) => {
+            let guard = with_settings!(keeper.any_mutex(names).layout(*layout), request)
+                .lock()
+                .await?;
             return Ok(Some(Acquired::of_one(guard)));
         }
         LockType::JobLock { layout, at_least } => {

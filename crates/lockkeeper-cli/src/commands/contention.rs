@@ -170,11 +170,11 @@ fn lacks_permits(request: &LockRequest, found: &Inspection) -> bool {
 /// Says why a lock of the requested kind is busy.
 fn reason(request: &LockRequest, holders: Option<String>) -> String {
     let rule = match (&request.lock_type, &holders) {
-        (LockType::Mutex(_) | LockType::AnyMutex | LockType::Fair, Some(holders)) => {
+        (LockType::Mutex(_) | LockType::AnyMutex(_) | LockType::Fair, Some(holders)) => {
             return format!("held by {holders}");
         }
         (LockType::Leadership { .. }, Some(leader)) => return format!("the leader is {leader}"),
-        (LockType::Mutex(_) | LockType::AnyMutex | LockType::Fair, None) => "another client holds it",
+        (LockType::Mutex(_) | LockType::AnyMutex(_) | LockType::Fair, None) => "another client holds it",
         (LockType::Leadership { .. }, None) => "another candidate is the leader",
         (LockType::Read, _) => "a writer holds it or is waiting for it",
         (LockType::Write, _) => "readers or another writer hold it",

@@ -26,7 +26,7 @@ enum AfterTerm {
 /// Campaigns repeatedly, and runs the command during each term.
 pub(super) fn elect(arguments: &ElectArguments) -> Exit {
     let server = match resolve(&arguments.server) {
-        Ok(server) => server,
+        Ok(server) => server.for_program(arguments.work.program()),
         Err(exit) => return exit,
     };
     let mut supervisor = match Supervisor::prepare() {

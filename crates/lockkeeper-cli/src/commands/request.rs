@@ -24,7 +24,7 @@ pub(super) struct LockRequest {
 pub(super) enum LockType {
     Mutex(lockkeeper::Layout),
     /// Whichever of the names is free.
-    AnyMutex,
+    AnyMutex(lockkeeper::Layout),
     Fair,
     Read,
     Write,
@@ -43,7 +43,7 @@ impl LockRequest {
     /// The names that are inspected for a message. If any name will do, all are busy, and the first stands for them.
     pub(super) fn reported_names(&self) -> &[String] {
         match self.lock_type {
-            LockType::AnyMutex => &self.names[..1],
+            LockType::AnyMutex(_) => &self.names[..1],
             _ => &self.names,
         }
     }
@@ -51,7 +51,7 @@ impl LockRequest {
     /// What a message calls the lock, if `name` is found busy.
     pub(super) fn describe(&self, name: &str) -> String {
         match (&self.lock_type, self.names.len()) {
-            (LockType::AnyMutex, count @ 2..) => format!("any of {count} locks, such as \"{}\"", self.names[0]),
+            (LockType::AnyMutex(_), count @ 2..) => format!("any of {count} locks, such as \"{}\"", self.names[0]),
             _ => format!("\"{name}\""),
         }
     }

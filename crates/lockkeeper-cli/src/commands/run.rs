@@ -11,7 +11,7 @@ use crate::supervisor::{Supervisor, Termination, Waited};
 /// Acquires the lock, runs the command and releases the lock.
 pub(super) fn run(arguments: &RunArguments) -> Exit {
     let server = match resolve(&arguments.server) {
-        Ok(server) => server,
+        Ok(server) => server.for_program(arguments.work.program()),
         Err(exit) => return exit,
     };
     // Block signals first, so that none can end the program between the grant and the release.
@@ -92,7 +92,7 @@ fn request(arguments: &RunArguments) -> LockRequest {
     LockRequest {
         names: arguments.all_names(),
         lock_type: match (arguments.kind, arguments.at_least) {
-            _ if arguments.any => LockType::AnyMutex,
+            _ if arguments.any => LockType::AnyMutex(layout),
             (Kind::Mutex, None) => LockType::Mutex(layout),
             (Kind::Mutex, Some(at_least)) => LockType::JobLock { layout, at_least },
             (Kind::Fair, _) => LockType::Fair,

@@ -12,6 +12,9 @@ use crate::exit::Exit;
 use crate::observation::{Observation, Snapshot, changes};
 use crate::output::{Paint, screen, write_changes, write_list};
 
+/// The width of the table if that of the terminal is unknown.
+const DEFAULT_COLUMNS: u16 = 80;
+
 pub(super) fn watch(arguments: &WatchArguments) -> Exit {
     match resolve(&arguments.server) {
         Ok(server) => run_request(follow(arguments, &server)).map_or_else(|exit| exit, exit_for_output),
@@ -92,8 +95,8 @@ impl Printer {
         self.last.clone_from(snapshot);
         let mut page = Vec::new();
         // Fit the table to the terminal, because a wrapped line would push another off the screen.
-        let columns = screen().map(|(columns, _)| columns);
-        write_list(&mut page, snapshot, false, Paint::for_output(), columns)?;
+        let columns = screen().map_or(DEFAULT_COLUMNS, |(columns, _)| columns);
+        write_list(&mut page, snapshot, false, Paint::for_output(), Some(columns))?;
         if self.drawn.as_ref() == Some(&page) {
             return Ok(());
         }

@@ -4,13 +4,13 @@ use super::colour::Paint;
 use super::text::{sanitized, sanitized_within, write_json};
 use crate::observation::{Change, Snapshot};
 use crate::report::{LockReport, LockState};
-use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table, presets};
+use comfy_table::{Attribute, Cell, CellAlignment, Color, ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::io::{self, Write};
 
 /// Maximum number of holders, and of waiters, in one row.
 const MAX_ENTRIES_PER_ROW: usize = 4;
-/// On a terminal with fewer columns, the table has less padding.
+/// On a terminal with fewer columns, the table has less padding, no tokens or hashes, and only counts the waiters.
 const MIN_WIDE_COLUMNS: u16 = 100;
 /// Characters shown of an owner id: enough to distinguish owners, too few to release a lock.
 const OWNER_PREFIX_CHARS: usize = 8;
@@ -62,11 +62,16 @@ pub fn write_list(
     let headings = ["name", "kind", "state", "held by", "left", "waiters", "token"];
     table.set_header(headings.map(|heading| Cell::new(heading).add_attribute(Attribute::Bold)));
     for lock in snapshot.locks.values() {
-        table.add_row(row(lock));
+        table.add_row(row(lock, is_narrow));
     }
     if is_narrow {
-        for column in table.column_iter_mut() {
+        for (column, heading) in table.column_iter_mut().zip(headings) {
             column.set_padding((0, 1));
+            match heading {
+                "token" => _ = column.set_constraint(ColumnConstraint::Hidden),
+                "state" | "left" | "waiters" => _ = column.set_constraint(ColumnConstraint::ContentWidth),
+                _ => {}
+            }
         }
     }
     if let Some(left) = table.column_mut(4) {
@@ -109,7 +114,7 @@ pub fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
     lock
 }
 
-fn row(lock: &LockReport) -> Vec<Cell> {
+fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
     let (state, colour) = match lock.state {
         LockState::Held => ("held", Color::Yellow),
         LockState::Free => ("free", Color::Green),
@@ -140,7 +145,11 @@ fn row(lock: &LockReport) -> Vec<Cell> {
         if let Some(mode) = holder.mode {
             text.push_str(&format!(", {mode}s"));
         }
-        format!("{text} [{}]", holder.owner_hash)
+        if is_narrow {
+            text
+        } else {
+            format!("{text} [{}]", holder.owner_hash)
+        }
     });
     let counts = lock.counts.iter().map(|(what, number)| format!("{number} {what}"));
     let held_by = join_truncated(holders.chain(counts), lock.holders.len() + lock.counts.len());
@@ -172,7 +181,10 @@ fn row(lock: &LockReport) -> Vec<Cell> {
         Cell::new(state).fg(colour),
         Cell::new(held_by),
         if never_expires { ends.fg(Color::Red) } else { ends },
-        Cell::new(join_truncated(waiters, lock.waiters.len())),
+        Cell::new(match lock.waiters.len() {
+            count @ 1.. if is_narrow => count.to_string(),
+            count => join_truncated(waiters, count),
+        }),
         Cell::new(lock.token.map_or_else(String::new, |token| token.to_string())),
     ]
 }

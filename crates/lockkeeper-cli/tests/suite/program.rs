@@ -172,3 +172,55 @@ fn a_store_is_either_unreachable_or_its_feature_is_named() {
         }
     }
 }
+
+#[test]
+fn there_is_no_default_server() {
+    for line in [
+        "run job -- echo ran",
+        "elect job -- echo ran",
+        "ls",
+        "unlock --force job",
+        "doctor",
+    ] {
+        for empty in [None, Some(("LOCKKEEPER_URL", ""))] {
+            let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
+            program.env_remove("LOCKKEEPER_URL").envs(empty);
+            let output = program.args(line.split(' ')).output().expect("the program");
+            assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0), "{line}");
+            assert!(text(&output.stderr).contains("set LOCKKEEPER_URL"), "{output:?}");
+        }
+    }
+}
+
+#[test]
+fn a_common_mistake_gets_a_tip() {
+    for (line, tip) in [
+        ("run job echo hi", "put '--' before"),
+        ("run job ls -l", "put '--' before"),
+        ("elect job echo hi", "elect NAME -- COMMAND"),
+        ("run -n job -- true", "--wait 0"),
+        ("run -w 5 job -- true", "--wait 10s"),
+        ("run --timeout=5 job -- true", "--wait 10s"),
+        ("lock job", "run NAME -- COMMAND"),
+        ("ls --url redis://host?prefx=a:", "did you mean prefix?"),
+        ("ls --url redis://host?connect_limit=1s", "did you mean connect-limit?"),
+        ("ls --url redis://host?colour=red", "the known ones are"),
+    ] {
+        let output = lockkeeper(&Vec::from_iter(line.split(' ')));
+        let message = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(64), "{line}");
+        assert!(
+            message.contains(tip) && !message.contains("unlock"),
+            "{line}: {message}"
+        );
+    }
+}
+
+#[test]
+fn the_short_help_of_run_fits_one_screen() {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
+    let output = program.args(["run", "-h"]).env("COLUMNS", "80").output();
+    let help = text(&output.expect("the program").stdout);
+    assert!(help.lines().count() <= 24 && help.contains("--wait"), "{help}");
+    assert!(text(&lockkeeper(&["run", "--help"]).stdout).contains("--max-hold"));
+}

@@ -92,7 +92,10 @@ pub(crate) const MAX_PLAIN_BYTES: usize = 128;
 
 /// Whether a string value could be a lock in the plain layout.
 pub(crate) fn may_be_plain(text: &str, has_expiry: bool) -> bool {
-    has_owner_shape(text) || (has_expiry && text.len() <= MAX_PLAIN_BYTES && !text.contains(char::is_whitespace))
+    // rslock stores 20 random bytes, of which some may be whitespace.
+    let is_random = text.chars().nth(20).is_none() && text.contains(char::REPLACEMENT_CHARACTER);
+    let is_word = text.len() <= MAX_PLAIN_BYTES && !text.contains(char::is_whitespace);
+    has_owner_shape(text) || (has_expiry && (is_word || is_random))
 }
 
 /// The suffix that Redisson appends to a writer's owner id.

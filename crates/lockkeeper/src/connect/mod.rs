@@ -9,6 +9,7 @@
 pub(crate) mod credentials;
 mod options;
 mod search;
+mod spelling;
 #[cfg(all(test, repository))]
 mod tests;
 mod tls;

@@ -5,8 +5,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use super::spelling::nearest;
 use crate::error::Error;
 
 /// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
@@ -162,6 +163,25 @@ pub(crate) fn split_off_parameter(url: &str, unwanted: &str) -> (String, bool) {
     }
 }
 
+/// Adds a parameter to a valid URL, or to each URL of a quorum, unless it is there already.
+pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
+    if let Some(nodes) = quorum_urls(url) {
+        if nodes.split_whitespace().any(|node| split_off_parameter(node, name).1) {
+            return url.to_owned();
+        }
+        let nodes = Vec::from_iter(nodes.split_whitespace().map(|node| or_parameter(node, name, value)));
+        return format!("quorum:{}", nodes.join(" "));
+    }
+    if split_off_parameter(url, name).1 {
+        return url.to_owned();
+    }
+    let separator = if url.contains('?') { '&' } else { '?' };
+    format!(
+        "{url}{separator}{name}={}",
+        utf8_percent_encode(value, NON_ALPHANUMERIC)
+    )
+}
+
 /// A user and a password, each of which may be missing.
 #[derive(Clone, Default)]
 pub(crate) struct Login {
@@ -204,9 +224,13 @@ impl UrlParameters {
                 let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
                 let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
-                let (quoted, known) = (quoted.unwrap_or_default(), known.join(", "));
+                let advice = match nearest(&name, &known) {
+                    Some(nearest) => format!("did you mean {nearest}?"),
+                    None => format!("the known ones are {}", known.join(", ")),
+                };
                 return Err(invalid(format!(
-                    "unknown parameter{quoted}; the known ones are {known}"
+                    "unknown parameter{}; {advice}",
+                    quoted.unwrap_or_default()
                 )));
             };
             if parameters.get(name).is_some() {

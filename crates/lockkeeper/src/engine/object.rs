@@ -93,7 +93,7 @@ pub enum Layout {
     /// Redisson's hash: Java services with Redisson and Rust services exclude and wake each other.
     #[default]
     Redisson,
-    /// One string, as `SET name value NX PX ms` writes it. It is compatible with redis-py's `Lock`, redsync,
+    /// One string, as `SET name value NX PX ms` writes it. It is compatible with rslock, redis-py's `Lock`, redsync,
     /// bsm/redislock, node-redlock and hand-written locks. Those publish nothing on release, so waiters also poll.
     Plain,
 }

@@ -45,6 +45,19 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
     format!("{article} {noun}")
 }
 
+/// What to do about a key of another kind. It may be a lock that is held, so the caller must share it and not avoid it.
+pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str {
+    match (found, matches!(wanted, ObjectKind::Mutex | ObjectKind::JobLock)) {
+        (ObjectKind::Other("string"), true) => {
+            "if it is a lock of rslock or SET NX, share it in the plain layout (Layout::Plain, or run --layout plain)"
+        }
+        (ObjectKind::Other("string"), false) => {
+            "if it is a lock of rslock or SET NX, only a mutex or job lock in the plain layout can share it"
+        }
+        _ => "all clients that share a name must use the same kind and layout",
+    }
+}
+
 #[cfg(all(test, repository))]
 mod tests {
     use std::time::Duration;

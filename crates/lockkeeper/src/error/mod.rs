@@ -9,7 +9,7 @@ mod tls;
 use std::time::Duration;
 
 pub(crate) use format::rounded;
-use format::{holder_suffix, object_of, quoted, with_article};
+use format::{holder_suffix, kind_advice, object_of, quoted, with_article};
 pub use loss::LossReason;
 pub use node::NodeOutcome;
 pub(crate) use node::may_find_a_quorum;
@@ -152,10 +152,13 @@ pub enum Error {
     },
 
     /// The key holds another kind of object, or unrelated data. It was not changed.
+    ///
+    /// The key may be a lock that another library holds. [Switching](crate::guide::switching) shows how to share it.
     #[error(
-        "\"{name}\" is {} on the server, not {}; all clients that share a name must use the same kind",
+        "\"{name}\" is {} on the server, not {}; {}",
         with_article(*found),
-        with_article(*wanted)
+        with_article(*wanted),
+        kind_advice(*found, *wanted)
     )]
     WrongKind {
         /// The object's name, with control characters escaped.

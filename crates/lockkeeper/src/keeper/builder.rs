@@ -8,6 +8,7 @@ use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
 use crate::connect::ConnectOptions;
 use crate::connect::credentials::{Credentials, CredentialsSource};
+use crate::engine::Layout;
 use crate::error::Error;
 use crate::service::{HandoffBudget, Settings};
 
@@ -43,6 +44,28 @@ impl KeeperBuilder {
     /// server's last reply to any call of this keeper, so a call outlasts a server that is only busy.
     pub const fn unreachable_after(mut self, limit: Duration) -> Self {
         self.settings.unreachable_after = limit;
+        self
+    }
+
+    /// Sets the layout of this keeper's mutexes and job locks. The default is [`Layout::Redisson`].
+    ///
+    /// Choose [`Layout::Plain`] to [share locks](crate::guide::switching) with rslock or `SET NX`. It also applies to
+    /// spin mutexes and to sets of mutexes, and a handle's own [`layout`](crate::Mutex::layout) overrides it. The other
+    /// objects have only one layout. On stores with sessions, a call in the plain layout fails with
+    /// [`Error::Unsupported`].
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// use lockkeeper::{Keeper, Layout};
+    ///
+    /// let keeper = Keeper::builder().layout(Layout::Plain).embedded();
+    /// let _guard = keeper.mutex("order:1").lock().await?;
+    /// assert_eq!(keeper.inspect("order:1").await?.layout, Some(Layout::Plain));
+    /// # Ok(()) }
+    /// ```
+    pub const fn layout(mut self, layout: Layout) -> Self {
+        self.settings.layout = layout;
         self
     }
 

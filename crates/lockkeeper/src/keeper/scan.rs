@@ -49,8 +49,8 @@ impl Keeper {
     /// - A hash with an owner id `uuid:number`, as Redisson and Lockkeeper write it, is a mutex. With a `mode` field it
     ///   is a read-write lock.
     /// - The queue of a fair mutex counts even while the mutex has no holder.
-    /// - A string with an expiry, at most 128 bytes and no whitespace is a mutex in the plain layout. Other software
-    ///   stores such strings too, so choose a pattern that excludes them.
+    /// - A string with an expiry, at most 128 bytes and no whitespace is a mutex in the plain layout. So is one
+    ///   of 20 random bytes. Other software stores such strings too, so choose a pattern that excludes them.
     /// - An integer without an expiry is a semaphore, a latch or an unrelated counter. See [`Inspection::kind`].
     /// - Elections and barriers have their own layouts.
     ///

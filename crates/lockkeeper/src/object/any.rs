@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 
 use super::hold_handle::HoldHandle;
 use super::mutex::MutexGuard;
-use super::options::{Options, lease_options};
+use super::options::{Options, lease_options, sibling};
 use crate::base::random::HashSet;
-use crate::engine::MUTEX;
+use crate::engine::{Layout, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::Budget;
@@ -83,7 +83,7 @@ fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Resul
             let detail = format!("there can be at most {MAX_NAMES} names to choose from; give each caller a part");
             return Err(Error::invalid("name", detail));
         }
-        queues.push(keeper.core.queue(&MUTEX, name));
+        queues.push(keeper.core.queue(mutex_in(keeper.core.settings.layout), name));
     }
     if queues.is_empty() {
         return Err(Error::invalid("name", "there must be at least one name to choose from"));
@@ -97,6 +97,16 @@ impl AnyMutex {
     /// Sets the time limit for acquiring, as [`Mutex::wait`](crate::Mutex::wait) does.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
+        self
+    }
+
+    /// Sets how the mutexes are stored, as [`Mutex::layout`](crate::Mutex::layout) does.
+    ///
+    /// Other libraries announce no release in the plain layout, so only the timer finds a name that they have freed.
+    pub fn layout(mut self, layout: Layout) -> Self {
+        if let Ok(queues) = &mut self.queues {
+            *queues = queues.iter().map(|queue| sibling(queue, mutex_in(layout))).collect();
+        }
         self
     }
 

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use super::mutex::MutexGuard;
 use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
-use crate::engine::{JOB_LOCK, Layout, job_lock_in};
+use crate::engine::{Layout, job_lock_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::hold_handle::HoldHandle;
@@ -81,7 +81,7 @@ impl Keeper {
     pub fn job_lock(&self, name: impl AsRef<str>) -> JobLock {
         JobLock {
             options: Options::default(),
-            queue: QueueRef::new(self, &JOB_LOCK, name.as_ref()),
+            queue: QueueRef::new(self, job_lock_in(self.core.settings.layout), name.as_ref()),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::hold_handle::HoldHandle;
 use super::options::{Options, QueueRef, hold_options};
 use crate::base::token::Token;
-use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, MUTEX, ObjectSpec};
+use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::guard::hold_methods;
@@ -54,7 +54,7 @@ impl Keeper {
     ///
     /// This sends no request and never fails. If the name is invalid, calls on the handle return the error.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(self, &MUTEX, name.as_ref())
+        Mutex::new(self, mutex_in(self.core.settings.layout), name.as_ref())
     }
 
     /// Returns a handle to a mutex that shares its tokens with Redisson's `RFencedLock`.
@@ -129,7 +129,7 @@ impl Mutex {
 
     /// Sets how the lock is stored, which decides which libraries can share it.
     ///
-    /// All clients of a name must use the same layout.
+    /// All clients of a name must use the same layout. The default is the [keeper's](crate::KeeperBuilder::layout).
     ///
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
     /// [`Error::Invalid`]. Stores with sessions refuse the plain layout with [`Error::Unsupported`].

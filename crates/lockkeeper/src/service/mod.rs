@@ -46,7 +46,7 @@ use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
 use crate::base::process::ProcessId;
-use crate::engine::{Engine, Target};
+use crate::engine::{Engine, Layout, Target};
 use crate::error::Error;
 
 /// The longest sleep between two readings of the deadline clock.
@@ -118,6 +118,8 @@ pub(crate) struct Settings {
     /// The addresses in the URL, for errors that no single connection reports.
     pub(crate) servers: String,
     pub(crate) prefix: Prefix,
+    /// The layout of mutexes and job locks whose handles set none.
+    pub(crate) layout: Layout,
     /// How long one request may take before its outcome counts as unknown.
     pub(crate) response_limit: Duration,
     /// How long a call without its own time limit retries an unreachable server.
@@ -172,6 +174,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             prefix: Prefix::default(),
+            layout: Layout::default(),
             servers: "the embedded engine".to_owned(),
             response_limit: Duration::from_secs(2),
             unreachable_after: Duration::from_secs(10),

@@ -221,3 +221,27 @@ fn a_name_of_another_kind_is_reported() {
     holder.finish_command();
     assert_eq!(holder.ended().0.code(), Some(0));
 }
+
+#[test(wire, multi_thread)]
+async fn beside_a_key_of_set_nx_the_plain_layout_is_advised_and_shares_it() {
+    let server = RedisServer::start();
+    server
+        .query::<()>(redis::cmd("SET").arg(&["old", "1", "NX", "PX", "3600000"]))
+        .await;
+    for options in [&[][..], &["--any"], &["--at-least", "1h"]] {
+        let attempt = |layout: &[&str]| {
+            run(
+                &server,
+                &[&["run", "--wait", "0"], options, layout, &["old", "--", "true"]].concat(),
+            )
+        };
+        let output = attempt(&[]);
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("--layout plain"),
+            "{output:?}"
+        );
+        let output = attempt(&["--layout", "plain"]);
+        assert!(!output.status.success(), "two holders");
+        assert_eq!(code(&output), 75, "{output:?}");
+    }
+}

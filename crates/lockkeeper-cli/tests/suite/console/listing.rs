@@ -31,7 +31,7 @@ async fn a_holder_is_named_before_and_after_its_crash() {
     let hash = alive["owner_hash"].as_str().expect("text");
     for words in [&["ls"][..], &["show", "job"], &["unlock", "--force", "job"]] {
         let printed = text(&run(&server.url(), words).stdout);
-        for part in ["lockkeeper on ", &name, "not connected", hash] {
+        for part in ["sh on ", &name, "not connected", hash] {
             assert!(printed.contains(part), "{part} in {printed}");
         }
     }
@@ -141,4 +141,35 @@ async fn every_master_of_a_cluster_is_listed() {
     }
     assert_eq!(listed(&cluster.url(), &["order:*"]).len(), 20);
     drop(guards);
+}
+
+#[test(wire)]
+fn a_holder_is_named_by_its_command_without_the_arguments() {
+    let server = RedisServer::start();
+    let show = format!("{} show --json job", env!("CARGO_BIN_EXE_lockkeeper"));
+    for (query, words, expected) in [
+        ("", &["--", "/usr/bin/env", "sh", "-c", &show][..], "env"),
+        ("", &["--shell", "--", &format!("nice {show}")], "nice"),
+        ("", &["--shell", "--", &format!("KEY=a/canary {show}")], "sh"),
+        ("?client-name=orders", &["--shell", "--", &show], "orders"),
+    ] {
+        for start in [&["run", "job"][..], &["elect", "--once", "job"]] {
+            let output = run(&(server.url() + query), &[start, words].concat());
+            let shown: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+            assert_eq!(shown["holders"][0]["process"]["program"], expected, "{output:?}");
+        }
+    }
+}
+
+#[test(wire, multi_thread)]
+async fn watch_fits_80_columns() {
+    let server = RedisServer::start();
+    let _holder = holder(&server, &[], "nightly:report").await;
+    let mut command = super::stage::lockkeeper(&server.url());
+    command.arg("watch");
+    let mut watch = lockkeeper_testkit::Process::from_command(command).expect("the program");
+    for (start, part) in [("name", "waiters"), ("nightly:report", "mutex held  sh on")] {
+        let line = start.to_owned() + &watch.line_starting_with(start, TIMEOUT).await.expect("a line");
+        assert!(line.chars().count() <= 80 && line.contains(part), "{line}");
+    }
 }

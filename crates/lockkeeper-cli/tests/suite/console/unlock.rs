@@ -82,7 +82,7 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
         )
     );
     assert_eq!(record["holders"], unlock_request["holders"]);
-    assert_eq!(record["processes"][0]["program"], "lockkeeper");
+    assert_eq!(record["processes"][0]["program"], "sh");
     assert!(
         record["peer"].as_str().expect("a peer").starts_with("127.0.0.1:"),
         "{record}"

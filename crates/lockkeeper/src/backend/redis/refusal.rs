@@ -99,7 +99,9 @@ pub(super) fn server_refused(config: &RedisConfig, error: &ServerError) -> StepE
     } else {
         ""
     };
-    let message = if detail.is_empty() {
+    let message = if error.code() == "NOAUTH" && !config.options.has_credentials() {
+        password_missing(config)
+    } else if detail.is_empty() {
         error.code().to_owned()
     } else {
         format!("{} {detail}{hint}", error.code())
@@ -128,8 +130,9 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
             match classify(code, detail).0 {
                 Refusal::Unsupported => without_resp3(config),
                 refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
-                    Cause::Refused(refusal, login_refused(code, detail))
+                    Cause::Refused(refusal, format!("{}: {}", config.server(), login_refused(code, detail)))
                 }
+                refusal if code == "NOAUTH" => Cause::Refused(refusal, password_missing(config)),
                 refusal => Cause::Refused(refusal, config.scrub(&format!("{code} {detail}"))),
             }
         }
@@ -146,6 +149,14 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         }
     };
     StepError::none(cause)
+}
+
+fn password_missing(config: &RedisConfig) -> String {
+    format!(
+        "{} requires a password (NOAUTH); give it in the URL, as in redis://:PASSWORD@host, with \
+         KeeperBuilder::password, or to the program in LOCKKEEPER_PASSWORD",
+        config.server()
+    )
 }
 
 /// Describes the reply to a login in the client's own words, because the reply may quote the password.

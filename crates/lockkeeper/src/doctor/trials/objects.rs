@@ -74,7 +74,7 @@ macro_rules! acquiring {
 }
 
 const OBJECTS: [(&str, AcquireFn); 10] = [
-    (MUTEX, acquiring!(mutex, lock)),
+    (MUTEX, acquiring!(mutex(Layout::Redisson), lock)),
     ("plain mutex", acquiring!(mutex(Layout::Plain), lock)),
     (FENCED_MUTEX, acquiring!(fenced_mutex, lock)),
     ("fair mutex", acquiring!(fair_mutex, lock)),

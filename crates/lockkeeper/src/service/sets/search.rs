@@ -15,7 +15,7 @@ use super::{GuardResult, TimeLimit};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
-use crate::engine::{Lane, StepError, Subscription, Topic};
+use crate::engine::{Lane, Layout, StepError, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -28,13 +28,16 @@ const TIMER_PAUSE_PER_NAME: Duration = Duration::from_millis(5);
 /// The most subscriptions that await their confirmation.
 const SUBSCRIPTION_BATCH: usize = 500;
 
-/// The running searches of a keeper, by their sorted names.
-pub(in crate::service) type Searches = Mutex<HashMap<Arc<[Name]>, Weak<Search>>>;
+/// The layout and the sorted names of the mutexes.
+type SearchKey = (Layout, Arc<[Name]>);
+
+/// The running searches of a keeper.
+pub(in crate::service) type Searches = Mutex<HashMap<SearchKey, Weak<Search>>>;
 
 /// The callers' share in a search. The task ends with the last one.
 #[derive(Debug)]
 pub(in crate::service) struct Search {
-    names: Arc<[Name]>,
+    key: SearchKey,
     offers: Arc<Offers>,
     _stop: oneshot::Sender<()>,
 }
@@ -79,8 +82,9 @@ impl Search {
         let core = &queues[0].core;
         let mut names = Vec::from_iter(queues.iter().map(|queue| queue.target.name.clone()));
         names.sort_unstable();
-        let (names, mut searches) = (Arc::from(names), lock(&core.searches));
-        let known = searches.entry(Arc::clone(&names)).or_default();
+        let key = (queues[0].target.spec.layout, Arc::from(names));
+        let mut searches = lock(&core.searches);
+        let known = searches.entry(key.clone()).or_default();
         if let Some(search) = known.upgrade() {
             return search;
         }
@@ -97,7 +101,7 @@ impl Search {
         });
         let (_stop, stopped) = oneshot::channel();
         let search = Arc::new(Self {
-            names,
+            key,
             offers: Arc::clone(&offers),
             _stop,
         });
@@ -158,8 +162,8 @@ impl Drop for Search {
     fn drop(&mut self) {
         let mut searches = lock(&self.offers.core.searches);
         // A new search may have taken the key.
-        if searches.get(&self.names).is_some_and(|known| known.strong_count() == 0) {
-            searches.remove(&self.names);
+        if searches.get(&self.key).is_some_and(|known| known.strong_count() == 0) {
+            searches.remove(&self.key);
         }
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use lockkeeper::{Error, Keeper, Lease, MultiLockGuard, MutexGuard};
+use lockkeeper::{Error, Keeper, Layout, Lease, MultiLockGuard, MutexGuard};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::capability::Capability;
 use super::multi::{NAMES, is_free};
 use super::timing::{assert_just_expired, cancel, let_others_run, times_out};
 use super::{Stage, Stages};
@@ -69,6 +70,20 @@ async fn a_hundred_callers_get_one_name_each(stage: Stage) {
     assert_eq!(BTreeSet::from_iter(guards.iter().map(|guard| guard.name())).len(), 100);
     let found = keepers[0].inspect(guards[0].name()).await.unwrap();
     assert_eq!(found.holders[0].owner, guards[0].owner());
+}
+
+#[test(on = STAGES.needing(&[Capability::PlainLayout]))]
+async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(stage: Stage) {
+    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(8));
+    let plain = async |name| other.mutex(name).layout(Layout::Plain).lock().await;
+    let mut held = try_join_all(names.iter().map(plain)).await.unwrap();
+    let (ids, before) = (keeper.any_mutex(&names).layout(Layout::Plain), keeper.round_trips());
+    let waiting = spawn(async move { ids.lock().await });
+    until("a search", async || keeper.round_trips() > before + 8).await;
+    held.remove(5).unlock().await.unwrap();
+    let guard = soon("the free name", waiting).await.unwrap().unwrap();
+    assert_eq!(guard.name(), "id:5", "two holders");
+    assert_eq!(other.inspect("id:5").await.unwrap().layout, Some(Layout::Plain));
 }
 
 #[test(on = STAGES.shared_layer())]

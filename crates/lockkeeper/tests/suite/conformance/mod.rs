@@ -21,6 +21,7 @@ mod fenced;
 mod forced;
 mod job_lock;
 mod latch;
+mod layouts;
 pub(crate) mod multi;
 mod multi_keepers;
 mod multi_leases;

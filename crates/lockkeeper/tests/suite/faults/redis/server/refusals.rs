@@ -297,6 +297,11 @@ async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     ] {
         assert_eq!(refused(Keeper::connect(&url)).await, Refusal::Permission);
     }
+    let missing = Keeper::connect(&format!("redis://{address}/")).await.unwrap_err();
+    assert!(
+        missing.to_string().contains(&format!("{address} requires a password")),
+        "{missing}"
+    );
     let builder = Keeper::builder().password(CANARY);
     assert_eq!(
         refused(builder.connect(&format!("redis://{address}/"))).await,

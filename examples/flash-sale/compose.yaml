@@ -1,6 +1,6 @@
 # A demonstration: two instances of the flash sale share one stock and one Redis, and the console shows their locks.
 #
-#   docker compose up --build
+#   cd examples/flash-sale && docker compose up --build
 #
 #   http://127.0.0.1:8080/ and http://127.0.0.1:8081/   the sale
 #   http://127.0.0.1:8377/                              the console: any user name, password "lockkeeper-demo"
@@ -9,7 +9,9 @@
 name: lockkeeper
 
 x-sale: &sale
-  build: .
+  build: &build
+    context: ../..
+    dockerfile: examples/flash-sale/Dockerfile
   command: [flash-sale, --listen, "0.0.0.0:8080", --metrics-listen, "0.0.0.0:9464", --runs, "true"]
   environment:
     FLASH_SALE_LOCKS: redis://redis:6379
@@ -32,7 +34,7 @@ services:
       retries: 15
 
   console:
-    build: .
+    build: *build
     command: [lockkeeper, console, --listen, "0.0.0.0:8377", --insecure-plain-http]
     environment:
       LOCKKEEPER_URL: redis://redis:6379

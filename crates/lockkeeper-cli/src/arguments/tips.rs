@@ -1,0 +1,49 @@
+//! Tips for the usage errors of newcomers, and of those who know `flock`.
+
+use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+use std::ffi::OsString;
+
+/// Replaces clap's tips where there are better ones. `words` is the whole command line.
+pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let mut tips = Vec::new();
+    match (error.kind(), words.get(1).and_then(|word| word.to_str())) {
+        // Only a mistyped `unlock` may lead to that subcommand, because it frees the lock of another client.
+        (ErrorKind::InvalidSubcommand, Some(word))
+            if !word.starts_with('u') && context(ContextKind::SuggestedSubcommand).contains("unlock") =>
+        {
+            tips.push("to hold a lock, use 'lockkeeper run NAME -- COMMAND'".to_owned());
+            error.remove(ContextKind::SuggestedSubcommand);
+        }
+        (ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument, Some(subcommand @ ("run" | "elect"))) => {
+            let option = context(ContextKind::InvalidArg);
+            if let Some(ours) = in_place_of_flocks(&option).filter(|_| subcommand == "run") {
+                tips.push(format!("for flock's {option}, use {ours}"));
+                error.remove(ContextKind::SuggestedArg);
+            }
+            if !words.iter().any(|word| word == "--") {
+                tips.push(format!(
+                    "put '--' before the command: 'lockkeeper {subcommand} NAME -- COMMAND'"
+                ));
+            }
+        }
+        _ => {}
+    }
+    if !tips.is_empty() {
+        let tips = tips.into_iter().map(Into::into).collect();
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    }
+    error
+}
+
+fn in_place_of_flocks(option: &str) -> Option<&'static str> {
+    Some(match option {
+        "-n" | "--nb" | "--nonblock" | "--nonblocking" => "'--wait 0'",
+        "-w" | "--timeout" => "'--wait' with a unit, as in '--wait 10s'",
+        "-E" | "--conflict-exit-code" => "'--busy-code'",
+        "-c" | "--command" => "'--shell'",
+        "-s" | "--shared" => "'--as read', and '--as write' for the exclusive users of that lock",
+        "-x" | "-e" | "--exclusive" => "no option, or '--as write' if the lock has readers",
+        _ => return None,
+    })
+}
