@@ -133,8 +133,8 @@ fn unset_permits_are_reported_at_once() {
 fn each_kind_explains_why_it_is_busy(wait: &str) {
     let server = RedisServer::start();
     let by_one: [(&[&str], &[&str], &str); 6] = [
-        (&["--as", "mutex"], &["--as", "mutex"], "held by lockkeeper"),
-        (&["--as", "fair"], &["--as", "fair"], "held by lockkeeper"),
+        (&["--as", "mutex"], &["--as", "mutex"], "held by sh on"),
+        (&["--as", "fair"], &["--as", "fair"], "held by sh on"),
         (
             &["--as", "write"],
             &["--as", "read"],

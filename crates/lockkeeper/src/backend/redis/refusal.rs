@@ -152,9 +152,14 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
 }
 
 fn password_missing(config: &RedisConfig) -> String {
+    let sentinels = if config.has_sentinels() {
+        "; the sentinels get theirs from sentinel-login="
+    } else {
+        ""
+    };
     format!(
         "{} requires a password (NOAUTH); give it in the URL, as in redis://:PASSWORD@host, with \
-         KeeperBuilder::password, or to the program in LOCKKEEPER_PASSWORD",
+         KeeperBuilder::password, or to the program in LOCKKEEPER_PASSWORD{sentinels}",
         config.server()
     )
 }
