@@ -49,7 +49,7 @@ use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
 use crate::base::pace::limit_after;
 use crate::base::process::ProcessId;
-use crate::engine::{Engine, Target};
+use crate::engine::{Engine, Layout, Target};
 use crate::error::Error;
 
 /// The longest sleep between two readings of the deadline clock.
@@ -122,6 +122,8 @@ pub(crate) struct Settings {
     /// The addresses in the URL, for errors that no single connection reports.
     pub(crate) servers: String,
     pub(crate) prefix: Prefix,
+    /// The layout of mutexes and job locks whose handles set none.
+    pub(crate) layout: Layout,
     /// How long one request may take before its outcome counts as unknown. After a slow one, the next gets longer.
     pub(crate) response_limit: Duration,
     /// How long a call without its own time limit retries an unreachable server.
@@ -178,6 +180,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             prefix: Prefix::default(),
+            layout: Layout::default(),
             servers: "the embedded engine".to_owned(),
             response_limit: Duration::from_secs(2),
             unreachable_after: Duration::from_secs(10),

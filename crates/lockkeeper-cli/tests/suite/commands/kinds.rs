@@ -133,8 +133,8 @@ fn unset_permits_are_reported_at_once() {
 fn each_kind_explains_why_it_is_busy(wait: &str) {
     let server = RedisServer::start();
     let by_one: [(&[&str], &[&str], &str); 6] = [
-        (&["--as", "mutex"], &["--as", "mutex"], "held by lockkeeper"),
-        (&["--as", "fair"], &["--as", "fair"], "held by lockkeeper"),
+        (&["--as", "mutex"], &["--as", "mutex"], "held by sh on"),
+        (&["--as", "fair"], &["--as", "fair"], "held by sh on"),
         (
             &["--as", "write"],
             &["--as", "read"],
@@ -220,4 +220,28 @@ fn a_name_of_another_kind_is_reported() {
     }
     holder.finish_command();
     assert_eq!(holder.ended().0.code(), Some(0));
+}
+
+#[test(wire, multi_thread)]
+async fn beside_a_key_of_set_nx_the_plain_layout_is_advised_and_shares_it() {
+    let server = RedisServer::start();
+    server
+        .query::<()>(redis::cmd("SET").arg(&["old", "1", "NX", "PX", "3600000"]))
+        .await;
+    for options in [&[][..], &["--any"], &["--at-least", "1h"]] {
+        let attempt = |layout: &[&str]| {
+            run(
+                &server,
+                &[&["run", "--wait", "0"], options, layout, &["old", "--", "true"]].concat(),
+            )
+        };
+        let output = attempt(&[]);
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("--layout plain"),
+            "{output:?}"
+        );
+        let output = attempt(&["--layout", "plain"]);
+        assert!(!output.status.success(), "two holders");
+        assert_eq!(code(&output), 75, "{output:?}");
+    }
 }
