@@ -277,13 +277,9 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job_lock("job").at_least(ms(2_500)));
-<<<<<<< HEAD
-    drop(early.try_start().await.unwrap().unwrap());
+    drop(early.try_start().await.unwrap().started().unwrap());
     // This opens the session of the tries.
     let _first = join_all(tries(&keeper, "first", 1)).await;
-=======
-    drop(early.try_start().await.unwrap().started().unwrap());
->>>>>>> 271079f27367e85ea1f5ab4d777e4321e2362b73
     let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
     let (started, took) = timed(late.try_start()).await;

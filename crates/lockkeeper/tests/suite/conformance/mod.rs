@@ -23,11 +23,8 @@ mod fenced;
 mod forced;
 mod job_lock;
 mod latch;
-<<<<<<< HEAD
-mod mixed_leases;
-=======
 mod layouts;
->>>>>>> 4de360c6a2f21ae6f7a21464d46a17db3f8bd429
+mod mixed_leases;
 pub(crate) mod multi;
 mod multi_keepers;
 mod multi_leases;

@@ -13,24 +13,15 @@ use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
 #[test(multi_thread, timed = SessionStore::ALL)]
 async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {
     let site = Site::on(store).await;
-<<<<<<< HEAD
     let (runner, observer) = (site.relayed(LASTING).await, site.keeper().await);
     let run = runner
         .job_lock("a")
         .lease(Lease::renewed(Duration::from_secs(4)))
-=======
-    let (runner, observer) = (site.relayed("session-timeout=4s").await, site.keeper().await);
-    let run = runner
-        .job_lock("a")
->>>>>>> 271079f27367e85ea1f5ab4d777e4321e2362b73
         .at_least(HOUR)
         .try_start()
         .await
         .unwrap()
-<<<<<<< HEAD
-=======
         .started()
->>>>>>> 271079f27367e85ea1f5ab4d777e4321e2362b73
         .unwrap();
     site.relay.hold();
     let has_ended = async || !observer.inspect("a").await.unwrap().is_held();

@@ -8,11 +8,7 @@ use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, State
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-<<<<<<< HEAD
-use super::{PATIENCE, assert_refused, beating, enqueue, lock, quiet, site, try_connect};
-=======
-use super::{PATIENCE, enqueue, lock, quiet, site, try_connect};
->>>>>>> 06f258d89f3dcfb646b89e1112dbbe9daec18f1e
+use super::{PATIENCE, assert_refused, enqueue, lock, quiet, site, try_connect};
 use crate::fixture::{soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
