@@ -181,6 +181,17 @@ pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
     )
 }
 
+/// Returns the URL without a parameter, and whether it had that.
+pub(crate) fn split_off_parameter(url: &str, unwanted: &str) -> (String, bool) {
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    let is_unwanted = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| name == unwanted);
+    match query.split('&').partition::<Vec<_>, _>(is_unwanted) {
+        (found, _) if found.is_empty() => (url.to_owned(), false),
+        (_, kept) if kept.is_empty() => (address.to_owned(), true),
+        (_, kept) => (format!("{address}?{}", kept.join("&")), true),
+    }
+}
+
 /// A user and a password, each of which may be missing.
 #[derive(Clone, Default)]
 pub(crate) struct Login {
