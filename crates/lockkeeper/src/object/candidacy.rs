@@ -256,7 +256,7 @@ impl Campaign {
         if let Some(OwnTerm { guard, hold, unused }) = term {
             let end_of_margin = core.clock_now().plus(hold.margin());
             drop(hold);
-            drop(core.timeout_at(end_of_margin, unused).await);
+            let _ = core.timeout_at(end_of_margin, unused).await;
             match guard.loss() {
                 None => return guard.unlock().await.map(drop),
                 // The keeper releases the hold, and reports that. A second release could overtake it.

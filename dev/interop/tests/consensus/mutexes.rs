@@ -111,8 +111,7 @@ pub(crate) async fn a_cooldown_excludes_the_peer(stage: Stage) {
     let (keeper, period) = (stage.keeper().await, Duration::from_secs(2));
     let (start, mut waiter) = (Instant::now(), None);
     let job = keeper.job_lock(stage.name).at_least(period);
-    let _ = job
-        .run(async |_| waiter = Some(stage.enqueue(Theirs, 1).await))
+    job.run(async |_| waiter = Some(stage.enqueue(Theirs, 1).await))
         .await
         .unwrap()
         .started()

@@ -1,5 +1,7 @@
 //! The simulated stores, behind one type.
 
+use std::time::Duration;
+
 use lockkeeper::simulation::{Flavour, Link, ModelOptions, Network, RedisModel, SessionModel, SessionOptions};
 use lockkeeper::{Keeper, KeeperBuilder};
 use tokio::task::spawn_local;

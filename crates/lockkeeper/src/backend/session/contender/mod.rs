@@ -90,7 +90,7 @@ pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mp
             Ok(used) => {
                 Contender::new(&engine, &step, Arc::clone(&used.session))
                     .serve(&mut steps)
-                    .await
+                    .await;
             }
             Err(error) => match steps.try_recv() {
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
