@@ -48,8 +48,9 @@
 //! Synchronous code uses [`Mutex::blocking_lock`] and [`Keeper::block_on`].
 //!
 //! A keeper [connects](guide::choosing#connecting) to a single server, a Sentinel group, a cluster or a quorum of
-//! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2. For locks that survive the
-//! loss of a server, it connects to [PostgreSQL](guide::postgres), or to [etcd or ZooKeeper](guide::consensus).
+//! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2. It can also keep its locks
+//! in [PostgreSQL](guide::postgres), or in [etcd or ZooKeeper](guide::consensus), where they survive the loss of a
+//! server.
 //!
 //! # What it promises
 //!

@@ -56,8 +56,8 @@ pub struct Inspection {
     pub counts: BTreeMap<&'static str, i64>,
     /// The last fencing token reserved for the exclusive holder. For an election with a leader, the current term.
     ///
-    /// A free name has one only if a fenced mutex has used it. ZooKeeper has one only for a mutex or an election,
-    /// and etcd only for an election.
+    /// A free name has one only if a fenced mutex has used it. PostgreSQL and ZooKeeper have one only for a mutex or an
+    /// election, and etcd only for an election.
     pub token: Option<Token>,
     /// The host and port of each node of a quorum, with the holders on it, or `None` if the node did not reply.
     ///

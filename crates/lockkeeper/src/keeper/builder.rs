@@ -50,7 +50,7 @@ impl KeeperBuilder {
     ///
     /// Choose [`Layout::Plain`] to [share locks](crate::guide::switching) with rslock or `SET NX`. It also applies to
     /// spin mutexes and to sets of mutexes, and a handle's own [`layout`](crate::Mutex::layout) overrides it. The other
-    /// objects have only one layout. On stores with sessions, a call in the plain layout fails with
+    /// objects have only one layout. On PostgreSQL, etcd and ZooKeeper, a call in the plain layout fails with
     /// [`Error::Unsupported`].
     ///
     /// ```
@@ -75,7 +75,8 @@ impl KeeperBuilder {
     /// would only starve other processes.
     ///
     /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default. On etcd and ZooKeeper,
-    /// it serves at most 64 callers. With a budget of zero, every unlock releases the lock on the server.
+    /// it serves at most 64 callers, and on PostgreSQL at most 1,024. With a budget of zero, every unlock releases the
+    /// lock on the server.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {
             count: handoffs,
@@ -92,7 +93,7 @@ impl KeeperBuilder {
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
-    /// On stores with sessions, the waiter's [lease](crate::guide::consensus#sessions) applies instead.
+    /// On PostgreSQL, etcd and ZooKeeper, the waiter's [lease](crate::guide::consensus#sessions) applies instead.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {
@@ -155,7 +156,8 @@ impl KeeperBuilder {
     ///
     /// The keeper calls the function before each attempt to connect. Calls may overlap, and there are several a second
     /// during an outage. So cache a token that is expensive to get. The argument is the server's address: `host:port`
-    /// for one Redis server or one node of a quorum or cluster, and otherwise the list of members or sentinels.
+    /// for one Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list of members or
+    /// sentinels.
     ///
     /// The function runs on a thread with its own tokio runtime, so it also works with the
     /// [blocking API](crate::KeeperBuilder::blocking_connect). If it blocks, it delays only new connections.

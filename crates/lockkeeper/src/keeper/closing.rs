@@ -53,7 +53,7 @@ impl Keeper {
     /// [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed). If the server does not reply, this waits for up to ten seconds, even if only a
     /// queue entry is left to remove. Use [`close_within`](Self::close_within) for another limit.
     ///
-    /// The keeper then removes its process record, or ends its session. Cooldowns, latches and semaphores stay.
+    /// The keeper then removes its process record, and ends any sessions. Cooldowns, latches and semaphores stay.
     ///
     /// The loss cancels carried work. To let it finish, call [`wait_for_carried`](Self::wait_for_carried) first.
     ///

@@ -32,17 +32,17 @@ pub struct Scan {
 impl Keeper {
     /// Lists and inspects the objects whose names match a glob pattern.
     ///
-    /// Patterns look like `order:*`, `h[ae]llo` or `*`. The scan uses `SCAN` in small steps, never `KEYS`, and changes
-    /// nothing. It works on every deployment, covering all masters of a cluster and all nodes of a quorum (a minority
-    /// may be down). Each name is returned once, in no particular order.
+    /// Patterns look like `order:*`, `h[ae]llo` or `*`. The scan changes nothing. On Redis it uses `SCAN` in small
+    /// steps, never `KEYS`. It works on every deployment, covering all masters of a cluster and all nodes of a quorum
+    /// (a minority may be down). Each name is returned once, in no particular order.
     ///
     /// A keeper with a [prefix](crate::guide::choosing#lock-names) lists only the names under it. Neither the pattern
     /// nor the results contain the prefix.
     ///
     /// # What it promises
     /// An object that exists throughout the scan is returned. An object that is created or removed meanwhile may be
-    /// missed, and so may one whose cluster slot is migrating. After a failover the scan returns an error, because it
-    /// might miss objects.
+    /// missed, and so may one whose cluster slot is migrating. After a Redis failover the scan returns an error,
+    /// because it might miss objects.
     ///
     /// # What it recognises
     /// On Redis, objects are recognised by their layout, regardless of which client created them:
@@ -62,7 +62,8 @@ impl Keeper {
     /// chapter on [security](crate::guide::security).
     ///
     /// On etcd and ZooKeeper, the scan covers the names directly below the URL's path. It also finds the locks of
-    /// `etcdctl`, Go's `concurrency` package, Curator and kazoo there.
+    /// `etcdctl`, Go's `concurrency` package, Curator and kazoo there. On PostgreSQL, it covers the names in
+    /// Lockkeeper's schema, and finds no advisory locks.
     ///
     /// Keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///

@@ -39,8 +39,8 @@ const MAX_NAMES: usize = 4_096;
 /// # What it costs
 /// A caller first tries a random name, with one request. If that is busy, the keeper reads the others. If all are busy,
 /// it subscribes to them, and a release of any one wakes a waiter. The callers of one keeper that wait for the same
-/// names share these reads and subscriptions. On PostgreSQL the subscriptions poll, about 500 names a second in all, so
-/// with 1,024 names a waiter can be two seconds late.
+/// names share these reads and subscriptions. On PostgreSQL behind a pooler, no notification arrives, so the keeper
+/// polls up to 2,000 names a second instead.
 ///
 /// A timer finds the name of a crashed holder. It reads at most 200 more names a second, so with 1,024 names it can be
 /// five seconds late.

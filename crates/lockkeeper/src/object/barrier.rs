@@ -31,13 +31,14 @@ const MAX_PARTIES: u32 = 10_000;
 /// A waiting participant counts as alive while its process runs, even if its future is not polled. After a **failover**
 /// to a replica that had not received an arrival, the round is broken.
 ///
-/// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. A crashed participant breaks
-/// the barrier after its [lease](crate::guide::consensus#sessions). So does one that loses its session
-/// before the reply to its arrival. If that arrival had opened the round, the round has no leader, and the next
-/// one breaks.
+/// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. On **PostgreSQL**, it survives
+/// a restart, and a failover to a synchronous standby. On all three, a crashed participant breaks the barrier after its
+/// [lease](crate::guide::consensus#sessions). So does one that loses its session before the reply to its arrival. If
+/// that arrival had opened the round, the round has no leader, and the next one breaks.
 ///
 /// A broken barrier expires after an hour without use, and an intact one a minute after the leases of its last
-/// round. On etcd and ZooKeeper, that is a minute after the round, or with the session of the keeper that used it last.
+/// round. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute after the round, or with the session of the
+/// keeper that used it last.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

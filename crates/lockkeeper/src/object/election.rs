@@ -44,12 +44,13 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 ///
 /// The waiting candidates of one process form a queue. Redis keeps no order between processes.
 ///
-/// On Redis, only Lockkeeper clients can take part. An election and a lock cannot share a name: whichever is second
-/// fails with [`Error::WrongKind`].
+/// On Redis and PostgreSQL, only Lockkeeper clients can take part. An election and a lock cannot share a name:
+/// whichever is second fails with [`Error::WrongKind`].
 ///
-/// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members, and processes are served in
-/// arrival order. A crashed leader is replaced after its [lease](crate::guide::consensus#sessions).
-/// The candidates of `etcdctl elect`, Go's `concurrency` package and Curator take part too.
+/// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members. The candidates of
+/// `etcdctl elect`, Go's `concurrency` package and Curator take part too. On **PostgreSQL**, a term survives a restart,
+/// and a failover to a synchronous standby. On all three, processes are served in arrival order, and a crashed leader
+/// is replaced after its [lease](crate::guide::consensus#sessions).
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -96,8 +97,8 @@ impl Keeper {
 impl Election {
     /// Sets the string that identifies this candidate to observers, such as a host name.
     ///
-    /// The default is `host:pid`. If it exceeds 1024 bytes, campaigning fails. Every client with access to the key can
-    /// read it.
+    /// The default is `host:pid`. If it exceeds 1024 bytes, campaigning fails. Every client that may inspect the
+    /// election can read it.
     pub fn candidate(mut self, text: impl AsRef<str>) -> Self {
         self.options.candidate = Some(text.as_ref().into());
         self
@@ -193,7 +194,7 @@ pub struct Leader {
     pub candidate: String,
     /// The term number.
     pub term: Token,
-    /// The leader's remaining lease. `None` if the key has no expiry.
+    /// The leader's remaining lease. `None` if it has no expiry, or the server does not report it.
     pub time_left: Option<Duration>,
 }
 
@@ -240,11 +241,12 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 
 /// Observes the leader of an [`Election`]. Like a watch channel, it yields only the latest state.
 ///
-/// A change is reported at once through pub/sub, or after about 30 seconds if the message is lost. A leader's crash is
-/// reported when its lease expires. A term that begins and ends between two reads is skipped. A re-elected leader is
-/// reported again, with its new term.
+/// On Redis, a change is reported at once through pub/sub, or after about 30 seconds if the message is lost. A leader's
+/// crash is reported when its lease expires. A term that begins and ends between two reads is skipped. A re-elected
+/// leader is reported again, with its new term.
 ///
-/// On etcd and ZooKeeper, a watch reports the changes, and a crash is reported when the leader's session expires.
+/// On etcd and ZooKeeper, a watch reports the changes. On PostgreSQL the observer also polls, so a change can be
+/// reported about a second late. On all three, a crash is reported when the leader's session expires.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -167,7 +167,7 @@ macro_rules! hold_methods {
 
             /// Whether the hold is held, doubtful or lost. This sends no request. A lost hold stays lost.
             ///
-            /// With a fixed lease, a forced unlock goes unnoticed until [`extend`](Self::extend),
+            /// With a fixed lease on Redis, a forced unlock goes unnoticed until [`extend`](Self::extend),
             /// [`unlock`](Self::unlock) or the deadline.
             #[must_use]
             pub fn state(&self) -> $crate::HoldState {

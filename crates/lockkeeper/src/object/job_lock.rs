@@ -37,10 +37,12 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// so skewed client clocks cannot cause a second run. After a **failover** to a replica that had not received the
 /// grant, another run may start.
 ///
-/// On **etcd and ZooKeeper**, a run and its period survive the loss of any minority of the members. A crashed run
-/// keeps the lock for its [lease](crate::guide::consensus#sessions). **etcd** restarts its timers
-/// with each election or restart. After one, a period ends two seconds late by the clients' wall clocks, so these
-/// must agree to within two seconds.
+/// On **PostgreSQL**, a run and its period survive a restart, and a failover to a synchronous standby. On **etcd and
+/// ZooKeeper**, they survive the loss of any minority of the members. On all three, a crashed run keeps the lock for
+/// its [lease](crate::guide::consensus#sessions).
+///
+/// **etcd** restarts its timers with each election or restart. After one, a period ends two seconds late by the
+/// clients' wall clocks, so these must agree to within two seconds.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -14,7 +14,7 @@ use crate::service::watch::{SignalCounts, Watch};
 /// A distributed latch that blocks waiters until its count reaches zero.
 ///
 /// [`try_set_count`](Self::try_set_count) sets the count once, and each [`count_down`](Self::count_down) decrements it.
-/// At zero the key is deleted, and the latch can be set again. It is compatible with Redisson's `RCountDownLatch`, so
+/// At zero the latch is deleted, and can be set again. On Redis it is compatible with Redisson's `RCountDownLatch`, so
 /// Java services can count down and wait too.
 ///
 /// A latch has no holder and no lease. It stays on the server until it reaches zero or is removed.
@@ -26,7 +26,8 @@ use crate::service::watch::{SignalCounts, Watch};
 /// # Failover
 /// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
 /// each reconnect, and act on that state. etcd and ZooKeeper lose no write with a minority of their members.
-/// There, a waiter that has no session when the latch ends may get [`LatchEnd::Vanished`].
+/// PostgreSQL loses none with a synchronous standby. On these three stores, a waiter that has no session when the latch
+/// ends may get [`LatchEnd::Vanished`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -152,9 +153,10 @@ impl CountDownLatch {
 
     /// Waits until the latch opens. A latch that was never set is open.
     ///
-    /// Any number of callers may wait. Those in one process share a subscription, and send only periodic rechecks. A
-    /// lost message or a key deleted by hand is noticed after about 30 seconds, or after a second while the
-    /// subscription is down. [`remove`](Self::remove) wakes waiters at once. An expired latch is noticed a second later.
+    /// Any number of callers may wait. Those in one process share a subscription, and send only periodic rechecks. On
+    /// Redis, a lost message or a key deleted by hand is noticed after about 30 seconds, or after a second while the
+    /// subscription is down. [`remove`](Self::remove) wakes waiters at once. An expired latch is noticed a second
+    /// later.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the latch is still closed at the [limit](Self::limit).

@@ -162,8 +162,8 @@ impl MultiLock {
     /// that is neither polled nor dropped keeps its members.
     ///
     /// # Failover
-    /// The call keeps waiting on the new master or leader. As with a single mutex, a Redis master that had not received
-    /// a grant can grant the lock again.
+    /// The call keeps waiting on the new master or leader. As with a single mutex, a promoted Redis replica or
+    /// PostgreSQL standby that had not received a grant can grant the lock again.
     pub async fn lock(&self) -> Result<MultiLockGuard, Error> {
         let shortest = self.members.iter().filter_map(|(_, own)| own.wait).min();
         self.acquire(Budget::of_wait(self.options.wait.or(shortest))).await

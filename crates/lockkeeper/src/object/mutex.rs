@@ -27,7 +27,8 @@ use crate::service::waiting::SPINNING;
 /// therefore send the guard's [token](MutexGuard::token) with each write, and the resource must check it. After a
 /// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
-/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members.
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
+/// a restart, and a failover to a synchronous standby.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -62,7 +63,8 @@ impl Keeper {
     /// The tokens are stored in Redisson's token key, which never expires. They increase whichever library acquires the
     /// lock, and however long it was unused. There is no local hand-off, so every acquisition sends a request.
     ///
-    /// The other stores refuse it with [`Error::Unsupported`]. Their ordinary mutex has tokens that always increase.
+    /// PostgreSQL, etcd and ZooKeeper refuse it with [`Error::Unsupported`]. Use the ordinary mutex there, which has
+    /// fencing tokens too.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -77,13 +79,14 @@ impl Keeper {
 
     /// Returns a handle to a mutex that serves all processes in arrival order.
     ///
-    /// The queue is shared with Redisson's fair lock.
+    /// On Redis, the queue is shared with Redisson's fair lock.
     ///
     /// A waiter keeps its position however long it waits. A crashed process delays the others by one
     /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
     /// the queue. There is no local hand-off, so every unlock sends a request.
     ///
-    /// On stores with sessions, a crashed waiter keeps its position for its [lease](crate::guide::consensus#sessions).
+    /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position for its
+    /// [lease](crate::guide::consensus#sessions).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -131,7 +134,7 @@ impl Mutex {
     /// All clients of a name must use the same layout. The default is the [keeper's](crate::KeeperBuilder::layout).
     ///
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
-    /// [`Error::Invalid`]. Stores with sessions refuse the plain layout with [`Error::Unsupported`].
+    /// [`Error::Invalid`]. PostgreSQL, etcd and ZooKeeper refuse the plain layout with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
         self.queue = self.queue.in_layout(layout);
         self

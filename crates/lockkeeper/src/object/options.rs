@@ -80,7 +80,7 @@ macro_rules! lease_options {
             self
         }
 
-        /// Sets the safety margin between the guard's deadline and the key's expiry.
+        /// Sets the safety margin between the guard's deadline and the lease's expiry.
         ///
         /// It gives cancelled work time to stop. The default is a tenth of the lease, at least 20 ms and at most a
         /// second.

@@ -21,7 +21,7 @@ use crate::service::wait_queue::GuardInner;
 /// blocks writers only until that lease expires, and no holder shortens the lease of another.
 ///
 /// # Fairness
-/// Among Lockkeeper clients, neither readers nor writers can starve:
+/// Among Lockkeeper clients, neither readers nor writers can starve. On Redis, two rules ensure that:
 ///
 /// - While a writer waits, new readers wait too and [`try_read`](Self::try_read) fails, as with tokio's `RwLock`. The
 ///   writer's queue entry expires two seconds after its process last refreshed it.
@@ -33,14 +33,15 @@ use crate::service::wait_queue::GuardInner;
 /// the current holders, and for at most two more writers. Redisson clients ignore these rules and acquire the lock
 /// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
-/// On **stores with sessions**, readers and writers instead share one queue, and are served in its order. The writers
-/// of one process join it one at a time. A crashed caller keeps its position for its
+/// On **PostgreSQL, etcd and ZooKeeper**, readers and writers instead share one queue, and are served in its order. The
+/// writers of one process join it one at a time. A crashed caller keeps its position for its
 /// [lease](crate::guide::consensus#sessions).
 ///
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for
 /// [`Mutex`](crate::Mutex). Only writers get a fencing token. After a **failover** to a replica that had not received a
-/// grant, a writer can overlap with other holders. That cannot happen on etcd and ZooKeeper.
+/// grant, a writer can overlap with other holders. That cannot happen on etcd and ZooKeeper, or on PostgreSQL with a
+/// synchronous standby.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -24,14 +24,14 @@ const MAX_HELD: u32 = 1_000;
 ///
 /// Declare the number of permits with [`permits`](Self::permits). A handle without a declaration uses the number on the
 /// server, and its callers wait if there is none. A held permit is renewed in the background like a lock. If its holder
-/// crashes, it becomes available when its lease expires. The semaphore is compatible with Redisson's
+/// crashes, it becomes available when its lease expires. On Redis, the semaphore is compatible with Redisson's
 /// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
 /// # Fairness
 /// The waiters of one process form a queue, so their small requests do not starve a large one. Only the first of them
 /// sends requests. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) takes any available permit,
-/// and on Redis so does the first waiter of another process. A steady stream of those can starve a waiter. On etcd and
-/// ZooKeeper, a waiter leaves enough permits for the processes that queued before it.
+/// and on Redis so does the first waiter of another process. A steady stream of those can starve a waiter. On
+/// PostgreSQL, etcd and ZooKeeper, a waiter leaves enough permits for the processes that queued before it.
 ///
 /// # What it promises
 /// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses
@@ -39,10 +39,11 @@ const MAX_HELD: u32 = 1_000;
 /// to a replica that had not received a grant, a permit can be granted twice. There are no fencing tokens, because
 /// permits are not exclusive.
 ///
-/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. A crashed holder's permits
-/// become available after its [lease](crate::guide::consensus#sessions).
-/// The counts may briefly include the permits of an attempt that is then refused. Curator's `InterProcessSemaphoreV2`
-/// can share the permits, and must be given the same total.
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
+/// a restart, and a failover to a synchronous standby. On all three, a crashed holder's permits become available after
+/// its [lease](crate::guide::consensus#sessions), and the counts may briefly include the permits of an attempt that is
+/// then refused. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the permits, and must be given the same
+/// total.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -203,8 +204,8 @@ impl Semaphore {
 
     /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
     ///
-    /// It expires even while permits are held. Use this for names that are needed only once. On etcd and ZooKeeper
-    /// the wall clocks of the clients decide when it expires.
+    /// It expires even while permits are held. Use this for names that are needed only once. On PostgreSQL, etcd and
+    /// ZooKeeper, the wall clocks of the clients decide when it expires.
     ///
     /// # Errors
     /// [`Error::Invalid`] if `ttl` is below a millisecond or above a year, and the errors of
