@@ -95,3 +95,14 @@ async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_r
     drop(guard);
     assert!(!keeper.close_within(secs(16)).await.timed_out);
 }
+
+#[test(paused, model = [SlowStore::Redis])]
+async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    // With the default lease, a request times out after 3.75 seconds at most.
+    let _slow = link.on(Matcher::any()).delay_requests(secs(5));
+    let barrier = keeper.barrier("a", 1).lease(secs(120));
+    let round = timeout(secs(10), barrier.wait()).await;
+    assert!(matches!(round, Ok(Ok(_))), "{round:?}");
+}

@@ -165,3 +165,49 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
     }
     Ok(session.delete_empty_parents(name).await? || has_removed)
 }
+
+#[cfg(all(test, repository))]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::future::try_join_all;
+    use lockkeeper_testkit::{Store, with_parameters};
+    use zookeeper_client::{Acls, Client, CreateMode};
+
+    use super::*;
+    use crate::backend::session::config::SessionConfig;
+    use crate::backend::session::store::Ensemble;
+    use crate::backend::session::url::UrlSyntax;
+    use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+    use crate::base::clock::SystemClock;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    #[test(stores)]
+    async fn only_some_closing_keepers_list_many_names_on_zookeeper() {
+        let server = lockkeeper_testkit::Ensemble::shared(Store::ZooKeeper).await;
+        let (address, root) = (server.address(0), server.fresh_root());
+        let connector = Client::connector().with_session_timeout(Duration::from_secs(60));
+        let client = connector.connect(&address.to_string()).await.unwrap();
+        let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+        client.mkdir(&root, &options).await.unwrap();
+        let paths = Vec::from_iter((0..NAMES_PER_EXIT).map(|number| format!("{root}/row{number}")));
+        let created = paths.iter().map(|path| client.create(path, &[], &options));
+        try_join_all(created).await.unwrap();
+
+        let url = with_parameters(&(server.url_of(&[address]) + &root), "connect-limit=30s");
+        let config = SessionConfig::from_url(&url, &UrlSyntax::ZOOKEEPER).unwrap();
+        let driver = Arc::new(ZooKeeperEnsemble::new(&config, Arc::new(SystemClock)).unwrap());
+        let session = Arc::clone(&driver).open(HOUR).await.unwrap();
+        let (own, mut listings) = (Name::new("own").unwrap(), 0);
+        fastrand::seed(1);
+        for _ in 0..40 {
+            let before = driver.round_trips();
+            sweep_around(&*session, &own, 1).await.unwrap();
+            // The first round trip only counts the names.
+            listings += usize::from(driver.round_trips() > before + 1);
+        }
+        assert!((1..40).contains(&listings), "{listings}");
+        session.close().await.unwrap();
+    }
+}

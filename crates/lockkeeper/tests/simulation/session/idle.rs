@@ -156,3 +156,19 @@ async fn a_job_whose_session_opens_after_its_period_stores_nothing(flavour: Flav
     sleep(secs(20)).await;
     assert_eq!(process.link.count(&commits("a")), 0);
 }
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_keeper_sweeps_once_in_five_minutes_however_many_sessions_it_opens(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = fresh(&site);
+    let count = |kind: CallKind| process.link.count(&Matcher::kind(kind));
+    let mut sweeping_runs = Vec::new();
+    for run in 0..10 {
+        let before = count(CallKind::List);
+        process.latch(format!("latch{run}")).try_set_count(1).await.unwrap();
+        sleep(secs(40)).await;
+        sweeping_runs.extend((count(CallKind::List) > before).then_some(run));
+    }
+    assert_eq!(count(CallKind::Open), 10);
+    assert_eq!(sweeping_runs, [0, 8]);
+}

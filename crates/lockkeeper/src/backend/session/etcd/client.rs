@@ -263,3 +263,31 @@ impl EtcdClient {
         search.run(open).await.map(Arc::new)
     }
 }
+
+#[cfg(all(test, repository))]
+mod tests {
+    use lockkeeper_testkit::{Ensemble, Store, with_parameters};
+
+    use super::*;
+    use crate::backend::session::etcd::messages::RangeRequest;
+    use crate::backend::session::url::UrlSyntax;
+
+    #[test(stores)]
+    async fn a_quick_read_keeps_the_limit_that_a_slow_write_has_raised() {
+        let server = Ensemble::shared(Store::Etcd).await;
+        let url = with_parameters(&server.url_of(&server.addresses()), "connect-limit=30s");
+        let client = EtcdClient::new(&SessionConfig::from_url(&url, &UrlSyntax::ETCD).unwrap());
+        client.serve_session(Duration::from_secs(3_600));
+        let usual = client.reply_limit();
+        // A write of this length raises the limit to its maximum, so even a slow read cannot change it.
+        client.reply_pace.note(Duration::from_secs(60));
+        let raised = client.reply_limit();
+        assert!(raised > usual, "{raised:?}");
+        let request = RangeRequest {
+            key: b"absent".to_vec(),
+            ..RangeRequest::default()
+        };
+        client.read(request).await.unwrap();
+        assert_eq!(client.reply_limit(), raised);
+    }
+}

@@ -3,8 +3,10 @@
 mod exploration;
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
+
+use futures_util::FutureExt;
 
 use super::state::{Admission, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
@@ -347,4 +349,25 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
         }
         assert_eq!(found, expected, "{spec}");
     }
+}
+
+/// A waiter that times out leaves in the same way as these, which are cancelled.
+#[test]
+async fn waiters_that_leave_share_one_flush_entry_and_start_no_task() {
+    let (engine, executor) = (Arc::new(EmbeddedEngine::new()), Executor::thread_or_panic());
+    let core = Core::new(ProcessId::random(), engine, executor, Settings::default());
+    let (queue, request) = (core.queue(&MUTEX, Name::new("seat").unwrap()), waiting());
+    let _guard = queue.acquire(&request).await.unwrap();
+    // While the keeper's thread is blocked, the dispatcher cannot finish the withdrawal.
+    let (_unblock, blocked) = mpsc::channel::<()>();
+    core.executor.spawn(async move { _ = blocked.recv() });
+    let leave = || assert!(queue.acquire(&request).now_or_never().is_none());
+    // Each entry holds a reference to the flush.
+    let entries = || Arc::strong_count(&core.flush) - 1;
+    let tasks = || core.executor.handle().metrics().num_alive_tasks();
+    leave();
+    let before = tasks();
+    (0..100).for_each(|_| leave());
+    assert_eq!(entries(), 1);
+    assert!(tasks() <= before, "{} after {before}", tasks());
 }

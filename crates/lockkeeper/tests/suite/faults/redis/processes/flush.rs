@@ -1,11 +1,13 @@
 //! Which thread waits for a release that the server does not answer, and for how long.
 
+use std::io::ErrorKind;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Keeper, Layout, MutexGuard};
 use lockkeeper_testkit::lanes::Runtime;
 
+use crate::fixture::worker::{Worker, start};
 use crate::fixture::{Bed, PATIENCE, SOON, ms, spawn, until};
 
 /// A holder on a frozen server.
@@ -71,4 +73,16 @@ async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
     assert!(began.elapsed() < SOON);
     bed.server().thaw();
     until("the release", async || !bed.is_locked("a").await).await;
+}
+
+#[test(timed)]
+async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
+    let bed = Bed::new(Layout::Redisson);
+    let mut worker = Worker(start("forking", &[bed.server().url()]));
+    assert_eq!(worker.answer().await, "locked");
+    bed.server().freeze();
+    assert_eq!(worker.ask("fork").await, "dropped the keeper");
+    // The test cannot wait for a process that it has not started, but the child's exit closes the output.
+    let end = worker.0.next_line(SOON).await.unwrap_err();
+    assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
 }
