@@ -31,6 +31,8 @@ struct Controls {
     held_processes: Vec<u32>,
     /// A connection goes silent for good at a request that contains this text.
     jam: Option<&'static str>,
+    /// How many of the next connections are silent for good.
+    to_swallow: usize,
     /// How often each of these was called.
     cuts: u64,
     strandings: u64,
@@ -94,9 +96,14 @@ impl Relay {
         self.change(|controls| controls.trigger = Some((text, false)));
     }
 
-    /// Silences for good each connection that carries a request with `text`, and all new ones. The others keep working.
+    /// Silences for good each connection that carries a request with `text`. The others keep working.
     pub fn jam_connections_with(&self, text: &'static str) {
         self.change(|controls| controls.jam = Some(text));
+    }
+
+    /// Accepts the next `count` connections and never answers them, like a proxy that is changing its route.
+    pub fn swallow_connections(&self, count: usize) {
+        self.change(|controls| controls.to_swallow = count);
     }
 
     /// How many bytes the server has sent to its clients.
@@ -188,12 +195,15 @@ async fn connect(server: SocketAddr) -> std::io::Result<TcpStream> {
 async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> std::io::Result<()> {
     let mut changes = state.controls.subscribe();
     let first = changes.borrow().clone();
+    if first.to_swallow > 0 {
+        (state.controls).send_modify(|controls| controls.to_swallow = first.to_swallow - 1);
+    }
     let mut server = connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (mut requests, mut replies) = (Vec::new(), Vec::new());
     let mut releases = first.releases;
-    let (mut processes, mut silent) = (Vec::new(), first.jam.is_some());
+    let (mut processes, mut silent) = (Vec::new(), first.to_swallow > 0);
     loop {
         let now = changes.borrow_and_update().clone();
         if now.cuts != first.cuts {

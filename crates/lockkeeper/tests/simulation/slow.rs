@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, RedisModel, SessionModel, seed};
-use lockkeeper::{HoldState, Keeper, Lease};
+use lockkeeper::{Error, HoldState, Keeper, Lease, Refusal};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{locking, ms, secs, timed};
@@ -105,4 +105,19 @@ async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore)
     let barrier = keeper.barrier("a", 1).lease(secs(120));
     let round = timeout(secs(10), barrier.wait()).await;
     assert!(matches!(round, Ok(Ok(_))), "{round:?}");
+
+    let pair = keeper.barrier("b", 2).lease(secs(120));
+    assert!(timeout(secs(10), pair.wait()).await.is_err());
+    assert!(!keeper.close_within(secs(10)).await.timed_out, "it has not left");
+}
+
+#[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
+async fn a_last_retry_that_has_too_little_time_does_not_hide_a_refusal(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    let _guard = keeper.mutex("first").lock().await.unwrap();
+    link.set_latency(ms(350));
+    let _refusing = link.on(Matcher::requests()).refuse(Refusal::ReadOnly);
+    let result = keeper.mutex("a").try_lock().await;
+    assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
 }

@@ -1,7 +1,7 @@
 //! A session exists only while something depends on it, and costs little more than its heartbeats.
 
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{HoldState, Keeper};
+use lockkeeper::{HoldState, Keeper, Lease};
 use tokio::time::sleep;
 
 use super::site::Process;
@@ -171,4 +171,16 @@ async fn a_keeper_sweeps_once_in_five_minutes_however_many_sessions_it_opens(fla
     }
     assert_eq!(count(CallKind::Open), 10);
     assert_eq!(sweeping_runs, [0, 8]);
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_session_that_was_slow_to_open_keeps_its_first_hold(flavour: Flavour) {
+    for delay in (100..2_000).step_by(100).map(ms) {
+        let site = Site::on(flavour);
+        let process = fresh(&site);
+        let _slow = process.link.on(Matcher::kind(CallKind::Open)).delay_requests(delay);
+        let guard = process.mutex("a").lease(Lease::renewed(secs(2))).lock().await.unwrap();
+        sleep(secs(10)).await;
+        assert_eq!(guard.state(), HoldState::Held, "{delay:?}");
+    }
 }

@@ -172,6 +172,10 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
     };
     next_heartbeat().await;
     site.relay.jam_connections_with("jammed");
+    // On PostgreSQL a quiet keeper has only one connection, so its heartbeat needs a new one.
+    if store != SessionStore::Postgres {
+        site.relay.swallow_connections(usize::MAX);
+    }
     let jammed = keeper
         .mutex("jammed")
         .lease(Lease::renewed(Duration::from_secs(12)))

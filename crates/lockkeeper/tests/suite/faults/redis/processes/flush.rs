@@ -86,3 +86,14 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
     let end = worker.0.next_line(SOON).await.unwrap_err();
     assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
 }
+
+#[test(timed)]
+async fn the_limit_of_a_resignation_starts_after_the_margin() {
+    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_limit(ms(500)));
+    let keeper = builder.connect(&bed.server().url()).await.unwrap();
+    let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();
+    until("the term", async || candidacy.is_leader()).await;
+    let _view_of_running_work = candidacy.hold().unwrap();
+    time_to_end(candidacy);
+    assert_eq!(keeper.election("a").leader().await, Ok(None));
+}

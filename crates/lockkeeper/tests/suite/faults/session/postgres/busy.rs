@@ -162,3 +162,14 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
     println!("the waiter woke after {delays:?}");
     assert!(delays[2] < Duration::from_millis(300), "{delays:?}");
 }
+
+#[test(timed, multi_thread)]
+async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
+    let site = site().await;
+    let guard = super::beating(&site.url_of(&[site.relay.address()]), "a", 2).await;
+    super::next_heartbeat(&guard).await;
+    site.relay.swallow_connections(1);
+    site.relay.cut();
+    let loss = timeout(Duration::from_secs(3), guard.lost()).await;
+    assert!(loss.is_err(), "{loss:?}");
+}

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lockkeeper::{HoldState, Keeper};
+use futures_util::future::try_join_all;
+use lockkeeper::{HoldState, Keeper, Lease};
 use lockkeeper_testkit::{PgBouncer, PostgresServer, StatementRelay};
 use tokio::time::sleep;
 
 use super::roles::{Database, OWNER, SUPERUSER, url_for};
 use super::{enqueue, lock};
-use crate::fixture::{soon, spawn};
+use crate::fixture::{HOUR, soon, spawn};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
@@ -165,4 +166,21 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
         read < size / 2,
         "the keeper has read {read} blocks of a table that has {size}"
     );
+}
+
+#[test(timed, multi_thread)]
+async fn callers_with_alternating_leases_share_their_requests() {
+    let site = super::site().await;
+    let relay = StatementRelay::start(site.postgres().address()).await;
+    let keeper = super::quiet(&site.url_of(&[relay.address()])).await;
+    let lock = async |number: u32| {
+        let lease = Lease::renewed(HOUR * (1 + number % 2));
+        super::mutex(&keeper, &number.to_string()).lease(lease).lock().await
+    };
+    let _in_second_session = lock(1).await.unwrap();
+    relay.delay_each_by(Duration::from_millis(20));
+    let before = keeper.round_trips();
+    let _guards = try_join_all((2..202).map(lock)).await.unwrap();
+    let requests = keeper.round_trips() - before;
+    assert!(requests <= 40, "{requests}");
 }

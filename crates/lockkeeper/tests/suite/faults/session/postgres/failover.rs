@@ -1,6 +1,8 @@
 //! A primary that is cut off from its standby, and the promotion of that.
 
-use lockkeeper::{HoldState, Refusal};
+use std::time::Duration;
+
+use lockkeeper::{HoldState, Lease, Refusal};
 use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
 
 use super::fence::{STALE, fenced};
@@ -170,4 +172,20 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
     let late = fenced(&client, "lockkeeper", first.token(), &buy("first")).await;
     assert_eq!(late, Err(STALE.to_owned()));
     assert_eq!(client.sql("TABLE stock").await, ["second"]);
+}
+
+#[test(long, multi_thread)]
+async fn the_heartbeats_of_many_sessions_leave_few_backends_waiting_for_the_standby() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    let (keeper, mut guards) = (try_connect(&primary.url()).await.unwrap(), Vec::new());
+    for seconds in 4..10 {
+        let lease = Lease::renewed(Duration::from_secs(seconds));
+        guards.push(mutex(&keeper, &seconds.to_string()).lease(lease).lock().await.unwrap());
+    }
+    standby.upstream().hold();
+    for guard in &guards {
+        guard.lost().await;
+    }
+    let waiting = primary.sql(&format!("SELECT pid {WAITING}")).await;
+    assert!(waiting.len() <= 3, "{waiting:?}");
 }

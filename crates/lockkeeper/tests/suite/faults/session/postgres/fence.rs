@@ -165,6 +165,7 @@ async fn pruning_lets_no_stale_token_pass() {
 async fn the_floor_outlives_its_sequence_and_spares_the_current_leader() {
     let site = installed().await;
     let (client, keeper) = (client(&site).await, super::quiet(&site.url()).await);
+    let escaped = keeper.election("zürich\t100%").campaign().await.unwrap();
     let (leader, later) = (
         keeper.election("a").campaign().await.unwrap(),
         super::lock(&keeper, "b").await,
@@ -179,4 +180,6 @@ async fn the_floor_outlives_its_sequence_and_spares_the_current_leader() {
         assert_eq!(result, Err(STALE.to_owned()), "a stale token");
     }
     assert_eq!(fenced(&client, &site.root, old, "").await, Ok(()));
+    let statement = format!("SELECT fence('zürich\t100%', {})", escaped.token());
+    assert_eq!(attempt(&client, &statement).await, Ok(()));
 }
