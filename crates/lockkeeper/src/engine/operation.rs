@@ -58,9 +58,12 @@ impl Action {
     /// The lease of a barrier's participant, if the action states it.
     pub(crate) const fn lease(self) -> Option<Duration> {
         match self {
-            Self::Barrier(BarrierAction::Arrive { lease, .. } | BarrierAction::Heartbeat { lease }) => {
-                Some(Duration::from_millis(lease))
-            }
+            Self::Barrier(
+                BarrierAction::Arrive { lease, .. }
+                | BarrierAction::Heartbeat { lease }
+                | BarrierAction::Open { lease }
+                | BarrierAction::Leave { lease },
+            ) => Some(Duration::from_millis(lease)),
             _ => None,
         }
     }
@@ -148,9 +151,9 @@ pub(crate) enum BarrierAction {
     /// Renews the participant's lease (in milliseconds), and returns the state of its round.
     Heartbeat { lease: u64 },
     /// Opens the round after the last participant has run its action.
-    Open,
+    Open { lease: u64 },
     /// Leaves the round, which breaks it unless it has opened.
-    Leave,
+    Leave { lease: u64 },
     /// Breaks the current round if it has participants, and starts a new one.
     Reset { parties: u64 },
     /// Returns the state of the barrier.

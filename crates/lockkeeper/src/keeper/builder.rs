@@ -115,6 +115,8 @@ impl KeeperBuilder {
     /// The time counts from the drop, and the wait ends with the server's reply. The value is capped at an hour. With
     /// zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
     /// [guide](crate::guide::cancellation#process-exit) says which thread waits.
+    ///
+    /// A dropped [`Candidacy`](crate::Candidacy) first gives its work time to stop, so its margin is added to the limit.
     pub fn flush_limit(mut self, limit: Duration) -> Self {
         self.settings.flush_limit = limit.min(Duration::from_secs(60 * 60));
         self

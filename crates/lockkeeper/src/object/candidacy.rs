@@ -236,7 +236,8 @@ impl Campaign {
         let hold = {
             let mut state = lock(&self.state);
             if !std::mem::replace(&mut state.has_ended, true) {
-                state.unflushed = self.queue.core.flush.begin();
+                let margin = state.term.as_ref().map_or(Duration::ZERO, |term| term.hold.margin());
+                state.unflushed = self.queue.core.flush.begin_within(margin);
             }
             state.term.as_ref().map(|term| term.hold.clone())
         };

@@ -224,7 +224,7 @@ impl BarrierHeartbeat {
             tokio::select! {
                 biased;
                 () = self.should_open.wait(), if matches!(state, ParticipantState::Acting(_)) => {
-                    operation.action = Action::Barrier(BarrierAction::Open);
+                    operation.action = Action::Barrier(BarrierAction::Open { lease });
                 }
                 paused = watch.pause(seen, Busy::until(time_left)) => paused?,
                 () = core.sleep_until(sent.plus(self.lease.renewal_period().min(expiry))) => {}
@@ -236,14 +236,14 @@ impl BarrierHeartbeat {
     ///
     /// The first reply is final, because the server refuses a late arrival of a participant that has left.
     async fn leave(&self) -> Option<RoundProgress> {
-        let (core, target) = (&self.core, &self.arrival.target);
+        let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
         let _running = core.revocations.begin();
         let leave = Operation::new(
             target,
-            Action::Barrier(BarrierAction::Leave),
+            Action::Barrier(BarrierAction::Leave { lease }),
             &self.arrival.idempotency_key,
         );
-        let patience = Patience::until(core.latest_expiry(self.lease.milliseconds));
+        let patience = Patience::until(core.latest_expiry(lease));
         let server = core.server_of(&target.name);
         let _slot = server.slot(RequestClass::HoldCleanUp, pending()).await;
         match operate_until(core, Lane::Background, leave.clone(), patience).await {

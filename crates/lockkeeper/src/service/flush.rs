@@ -71,13 +71,18 @@ impl Flush {
 
     /// Makes the end of this thread wait until the returned value is dropped. Returns `None` if flushing is off.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Unflushed> {
+        self.begin_within(Duration::ZERO)
+    }
+
+    /// Like [`begin`](Self::begin), for a release that starts after up to `delay`.
+    pub(crate) fn begin_within(self: &Arc<Self>, delay: Duration) -> Option<Unflushed> {
         if self.limit.is_zero() || self.is_inherited() {
             return None;
         }
         let mut state = lock(&self.state);
         state.last_serial += 1;
         let serial = state.last_serial;
-        state.pending.insert(serial, Instant::now() + self.limit);
+        state.pending.insert(serial, Instant::now() + delay + self.limit);
         drop(state);
         self.wait_at_thread_end(serial);
         Some(Unflushed(Arc::clone(self), serial))
@@ -104,10 +109,10 @@ impl Flush {
     /// Ignores later releases, because a busy keeper always has some.
     fn wait_up_to(&self, serial: u64) {
         let mut state = lock(&self.state);
+        let time_left = |(_, end): (&u64, &Instant)| end.checked_duration_since(Instant::now());
         state.blocked_threads += 1;
         while !state.has_given_up
-            && let Some((_, end)) = state.pending.range(..=serial).next_back()
-            && let Some(left) = end.checked_duration_since(Instant::now())
+            && let Some(left) = state.pending.range(..=serial).rev().find_map(time_left)
         {
             (state, _) = (self.changed.wait_timeout(state, left)).unwrap_or_else(PoisonError::into_inner);
         }

@@ -30,7 +30,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
 ) -> Result<Answer<S::Reply>, FailureStreak> {
     let mut backoff = None;
     let mut late_retries = 0;
-    let mut failures = None;
+    let mut failures = None::<FailureStreak>;
     let own_pace = ReplyPace::new();
     loop {
         let sent = core.clock_now();
@@ -50,7 +50,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let limit = left.min(pace.limit(core.settings.response_limit, lease));
         let result = core.send::<S>(lane, name, step, limit).await;
         pace.note(core.clock_now().since(sent));
-        let error = match result {
+        let mut error = match result {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
@@ -76,6 +76,12 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         // If the retry would come too late, fail now instead of sleeping first.
         let is_last = !error.is_transient() || again >= until.min(patience.last_retry);
+        // A server that refuses may be slow at that. Only a request that had its whole time shows that it fell silent.
+        let was_cut_short = is_last && error.silence().is_some() && limit < core.settings.response_limit;
+        if was_cut_short && let Some(refusal @ Cause::Refused(..)) = failures.as_ref().map(|streak| &streak.error.cause)
+        {
+            error.cause = refusal.clone();
+        }
         let streak = FailureStreak::of(error, sent, answered).after(failures.take());
         if is_last {
             return Err(streak);

@@ -90,8 +90,8 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
                     acts: true,
                 },
                 BarrierAction::Heartbeat { lease },
-                BarrierAction::Open,
-                BarrierAction::Leave,
+                BarrierAction::Open { lease },
+                BarrierAction::Leave { lease },
                 BarrierAction::Reset { parties },
             ];
             actions.map(Action::Barrier).to_vec()

@@ -97,7 +97,9 @@ impl<'a> HedgedStep<'a> {
             // A second request could release a lock that another owner acquired in between.
             Step::ForceRelease(_) => return limit,
             // A second request would report that another participant broke the round.
-            Step::Operate(operation) if operation.action == Action::Barrier(BarrierAction::Leave) => return limit,
+            Step::Operate(operation) if matches!(operation.action, Action::Barrier(BarrierAction::Leave { .. })) => {
+                return limit;
+            }
             _ => limit,
         };
         match self.confirming {

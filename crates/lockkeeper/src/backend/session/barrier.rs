@@ -73,7 +73,7 @@ fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     let seats = &mut draft.waiters.seats;
     // An arrival in doubt keeps its seat, because it needs a record in which to store the break.
     let is_in_doubt = seats.get(participant).is_some_and(|local| local.entry.is_none());
-    let must_break = is_in_doubt && action != BarrierAction::Leave;
+    let must_break = is_in_doubt && !matches!(action, BarrierAction::Leave { .. });
     let had_seat = !must_break && seats.remove(participant).is_some();
     Ok(Some(match action {
         BarrierAction::Arrive { parties, .. } | BarrierAction::Reset { parties } if !had_seat => {
@@ -84,7 +84,7 @@ fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
             return Ok(None);
         }
         BarrierAction::Query => Outcome::Barrier(BarrierState::default()),
-        BarrierAction::Leave if !had_seat => Outcome::ParticipantState(ParticipantState::Left),
+        BarrierAction::Leave { .. } if !had_seat => Outcome::ParticipantState(ParticipantState::Left),
         _ => Outcome::ParticipantState(ParticipantState::Broken),
     }))
 }
@@ -136,7 +136,7 @@ impl CurrentRound {
                 return Ok(Some(Outcome::Number(1)));
             }
             (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
-            (BarrierAction::Leave, None) => ParticipantState::Left,
+            (BarrierAction::Leave { .. }, None) => ParticipantState::Left,
             (_, None) => ParticipantState::Broken,
             (_, Some(LocalSeat { seat, entry: None, .. })) => self.end_doubt(action, *seat),
             (_, Some(local)) => self.proceed(draft, action, participant, local.seat),
@@ -184,11 +184,11 @@ impl CurrentRound {
     ) -> ParticipantState {
         let is_acting = self.barrier.acting.as_deref() == Some(participant.as_str());
         self.barrier.end_of(seat).unwrap_or_else(|| match action {
-            BarrierAction::Leave => {
+            BarrierAction::Leave { .. } => {
                 self.break_round();
                 ParticipantState::Left
             }
-            BarrierAction::Open if is_acting => {
+            BarrierAction::Open { .. } if is_acting => {
                 self.start_next_round(draft);
                 ParticipantState::Opened(seat)
             }
@@ -203,7 +203,7 @@ impl CurrentRound {
     /// has opened or is unknown. One that leaves breaks only its own.
     fn end_doubt(&mut self, action: BarrierAction, seat: BarrierSeat) -> ParticipantState {
         let has_broken = self.barrier.broken || self.barrier.broken_rounds.contains(&seat.round);
-        if !has_broken && (seat.round == self.barrier.round || action != BarrierAction::Leave) {
+        if !has_broken && (seat.round == self.barrier.round || !matches!(action, BarrierAction::Leave { .. })) {
             self.break_round();
         }
         ParticipantState::Broken

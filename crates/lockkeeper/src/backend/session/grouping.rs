@@ -6,12 +6,20 @@
 
 use std::collections::VecDeque;
 
+/// How many calls a group passes at most. It bounds the work for each request.
+const MAX_PASSED: usize = 1_024;
+
 /// The calls of one request.
 pub(super) trait Group {
     type Call;
 
     /// An empty group must have room for any call.
     fn has_room_for(&self, call: &Self::Call) -> bool;
+
+    /// Whether later calls may join the group, although it has no room for this one.
+    fn may_pass(&self, _call: &Self::Call) -> bool {
+        false
+    }
 
     fn add(&mut self, call: Self::Call);
 }
@@ -39,12 +47,17 @@ impl<C> Grouping<C> {
         needs_sender
     }
 
-    /// Moves the oldest calls into a group, up to the first for which it has no room. So the calls keep their order.
+    /// Moves the oldest calls into a group, in order, up to the first that it can neither take nor pass.
     pub(super) fn fill<G: Group<Call = C>>(&mut self, mut group: G) -> G {
-        while self.waiting.front().is_some_and(|next| group.has_room_for(next))
-            && let Some(call) = self.waiting.pop_front()
-        {
-            group.add(call);
+        let mut passed = 0;
+        while let Some(next) = self.waiting.get(passed) {
+            if group.has_room_for(next) {
+                self.waiting.remove(passed).into_iter().for_each(|call| group.add(call));
+            } else if passed < MAX_PASSED && group.may_pass(next) {
+                passed += 1;
+            } else {
+                break;
+            }
         }
         group
     }

@@ -12,6 +12,14 @@ use crate::base::backoff::Backoff;
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
 impl SessionEngine {
+    /// The proof counts from before the login. After a slow one, the first heartbeat would come too late for a hold.
+    pub(super) async fn refresh_after_opening(&self, session: &dyn Session) {
+        let proof = session.proof();
+        if proof.time_left(self.now()) < proof.timeout / 2 {
+            drop(timeout(proof.timeout / 2, session.heartbeat()).await);
+        }
+    }
+
     /// Does the background work of a session until it has ended, or until the keeper closes.
     pub(super) async fn maintain(&self, slot: &SessionSlot, session: &dyn Session) {
         tokio::select! {

@@ -208,6 +208,7 @@ impl SessionEngine {
         match opened {
             Ok(session) => {
                 self.note_reply();
+                self.refresh_after_opening(&*session).await;
                 drop(slot.opened.set(Ok(Arc::clone(&session))));
                 self.maintain(&slot, &*session).await;
             }

@@ -14,6 +14,15 @@ CREATE TABLE lockkeeper.fence_pruned (token bigint PRIMARY KEY);
 CREATE FUNCTION lockkeeper.follows_clock(token bigint) RETURNS boolean LANGUAGE sql IMMUTABLE
 RETURN token >= 1500000000000000;
 
+-- A name as clients store it in `entry`: all but printable ASCII is percent-encoded, and so is the percent sign.
+CREATE FUNCTION lockkeeper.escaped(name text) RETURNS text LANGUAGE sql STABLE
+RETURN (
+    SELECT string_agg(CASE
+        WHEN byte BETWEEN 32 AND 126 AND byte <> 37 THEN chr(byte) ELSE '%' || lpad(upper(to_hex(byte)), 2, '0')
+    END, '' ORDER BY n)
+    FROM convert_to(name, 'UTF8') bytes, generate_series(0, length(bytes) - 1) n, get_byte(bytes, n) byte
+);
+
 -- Whether a pruned row may have had a higher token. That cannot be if the token's entry still holds the name, and
 -- can have had no local hand-off.
 CREATE FUNCTION lockkeeper.is_pruned(name text, token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -23,8 +32,9 @@ BEGIN
     ) THEN
         RETURN false;
     END IF;
-    RETURN lockkeeper.is_isolated()
-        OR NOT EXISTS (SELECT FROM lockkeeper.exclusive_holder($1) e WHERE e.token = $2 AND e.role <> 'mutex');
+    RETURN lockkeeper.is_isolated() OR NOT EXISTS (
+        SELECT FROM lockkeeper.exclusive_holder(lockkeeper.escaped($1)) e WHERE e.token = $2 AND e.role <> 'mutex'
+    );
 END $$;
 
 -- Fails with SQLSTATE LK001 if a transaction with a higher token has committed. Otherwise the name's row stays locked

@@ -32,8 +32,8 @@ impl Steps for BarrierSteps {
         Ok(Outcome::ParticipantState(match action {
             BarrierAction::Arrive { parties, lease, acts } => context.arrive(parties, lease, acts),
             BarrierAction::Heartbeat { lease } => context.heartbeat(lease),
-            BarrierAction::Open => context.open(),
-            BarrierAction::Leave => context.leave(),
+            BarrierAction::Open { .. } => context.open(),
+            BarrierAction::Leave { .. } => context.leave(),
             BarrierAction::Reset { parties } => return Ok(context.reset(parties)),
             BarrierAction::Query => return Ok(Outcome::Barrier(context.query())),
         }))

@@ -61,8 +61,8 @@ impl Calls for BarrierSteps {
                 ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
             }
             BarrierAction::Heartbeat { lease } => HEARTBEAT.call(keys, &[id, &lease, &window]),
-            BarrierAction::Open => OPEN.call(keys, &[id]),
-            BarrierAction::Leave => LEAVE.call(keys, &[]),
+            BarrierAction::Open { .. } => OPEN.call(keys, &[id]),
+            BarrierAction::Leave { .. } => LEAVE.call(keys, &[]),
             BarrierAction::Reset { parties } => RESET.call(keys, &[&window, &parties]),
             BarrierAction::Query => QUERY.call(&keys[..2], &[]),
         })

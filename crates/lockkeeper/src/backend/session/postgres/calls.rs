@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::copy::{TableCopy, copy_tables};
 use super::error::{malformed_reply, no_answer};
-use super::pool::{ConnectionPool, PooledConnection};
+use super::pool::{ConnectionPool, PooledConnection, random_id};
 use super::primary::SLOW_SERVER_LIMIT;
 use super::procedure::ProcedureCall;
 use super::schema::admit;
@@ -25,6 +25,7 @@ use super::transaction::{TransactBatch, TransactReply, TransactRequest};
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
+use crate::base::pace::ReplyPace;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
@@ -72,6 +73,11 @@ impl Group for CallGroup {
         }
     }
 
+    /// Otherwise callers with alternating leases would need a request each.
+    fn may_pass(&self, call: &QueuedCall) -> bool {
+        matches!(call, QueuedCall::Transact(request, _) if self.batch.is_for_other_session(request))
+    }
+
     fn add(&mut self, call: QueuedCall) {
         match call {
             QueuedCall::Step(call, reply) if !reply.is_closed() => self.step = Some((call, reply)),
@@ -102,8 +108,8 @@ pub(super) struct CallQueue {
     /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
     lane: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
-    /// How long the recent replies took, including those that came too late.
-    latency: Arc<Mutex<Duration>>,
+    /// Follows the replies, including those that came too late.
+    pace: Arc<ReplyPace>,
     overdue: Arc<Semaphore>,
 }
 
@@ -112,9 +118,9 @@ impl CallQueue {
         Self {
             pool: Arc::clone(pool),
             kind,
-            lane: (kind != CallKind::Unflushed).then(random_id),
+            lane: (kind == CallKind::Flushed).then(random_id),
             calls: Arc::new(Mutex::new(Grouping::new())),
-            latency: Arc::default(),
+            pace: Arc::default(),
             overdue: Arc::new(Semaphore::new(MAX_OVERDUE)),
         }
     }
@@ -156,9 +162,17 @@ impl CallQueue {
     }
 
     /// Runs until no call waits.
-    async fn run(self) {
+    async fn run(mut self) {
+        let pool = Arc::clone(&self.pool);
         while lock(&self.calls).keeps_sender(1) {
-            match self.pool.take(self.is_heartbeat()).await {
+            let (taken, _lane) = if let CallKind::Heartbeat(session_timeout) = self.kind {
+                let lane = pool.heartbeat_lane().await;
+                self.lane = Some(*lane);
+                (pool.take_for_heartbeat(session_timeout).await, Some(lane))
+            } else {
+                (pool.take().await, None)
+            };
+            match taken {
                 Ok((connection, _checkout)) => self.send_next(connection).await,
                 Err(error) => self.fail_waiting(&error.cause),
             }
@@ -233,8 +247,9 @@ impl CallQueue {
         let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit());
         let finish = move |(pooled, result): F::Output| {
             if result.is_ok() {
-                let mut latency = lock(&this.latency);
-                *latency = sent.elapsed().max(*latency / 2);
+                this.pace.note(sent.elapsed());
+                this.lane.inspect(|_| this.pool.search.progress.flush_succeeded());
+                this.pool.search.progress.note_reply(sent);
             }
             if let Some(pooled) = pooled.filter(|_| !result.as_ref().is_err_and(ends_connection)) {
                 this.pool.put(pooled);
@@ -251,6 +266,9 @@ impl CallQueue {
             }
             Err(no_answer(&server, limit))
         });
+        if self.kind == CallKind::Flushed && result.is_err() {
+            self.pool.search.progress.flush_failed();
+        }
         if let Some(error) = result.as_ref().err().filter(|error| ends_connection(error)) {
             self.pool.note_failure();
             // A broken connection says nothing about its server.
@@ -264,7 +282,7 @@ impl CallQueue {
 
     fn time_limit(&self) -> Duration {
         let limit = self.pool.search.config.session.options.response_limit;
-        let limit = limit.max(*lock(&self.latency) * 3 / 2);
+        let limit = self.pace.limit(limit, Duration::MAX);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => limit.min(session_timeout / 3),
             _ => limit,
@@ -279,10 +297,4 @@ const fn ends_connection(error: &StepError) -> bool {
             error.cause,
             Cause::Tls(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _)
         )
-}
-
-/// A number that no other keeper has, above zero.
-pub(super) fn random_id() -> i64 {
-    let random = getrandom::u64().expect("the operating system must provide random bytes");
-    (random >> 1 | 1).cast_signed()
 }

@@ -12,26 +12,24 @@ use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::calls::{CallKind, CallQueue, random_id};
+use super::calls::{CallKind, CallQueue};
 use super::config::PostgresConfig;
 use super::copy::TableCopy;
 use super::error::MUST_COPY;
 use super::listen::keep_listening;
-use super::pool::ConnectionPool;
+use super::pool::{ConnectionPool, random_id};
 use super::primary::PrimarySearch;
 use super::rows::{RowKey, SnapshotRow, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
-use super::watch::PolledWatches;
-use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use super::watch::{PolledWatches, watch_limit};
+use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture, WatchEvent};
+use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::{lock, task};
 use crate::engine::{Cursor, Page, StepError};
 
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
-
-/// The pause before the next try, if a session is overdue and could not be expired.
-const MIN_WATCH: Duration = Duration::from_millis(50);
 
 /// How often a role that copies the tables looks for a change, and how long a scan may use one copy.
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,8 +61,8 @@ type Expiring = (i64, Option<i64>);
 type SessionMark = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
-    pub(super) fn new(config: PostgresConfig) -> Self {
-        let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
+    pub(super) fn new(config: PostgresConfig, clock: Arc<dyn Clock>) -> Self {
+        let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config, clock)));
         // The upper half of an id is the keeper's channel, so the lower half leaves room to count.
         let first_session = random_id() >> 1 & !(1 << 31);
         Self {
@@ -226,11 +224,7 @@ impl PostgresDatabase {
             });
             tasks
         });
-        // No server ends a session by itself. So the watch ends when one that it waits for may have run out of time.
-        let awaited = if entries.is_empty() { &seen.entries } else { &entries };
-        let in_sessions = awaited.iter().filter(|entry| entry.role != Role::Cooldown);
-        let time_left = in_sessions.filter_map(|entry| entry.time_left).min();
-        let limit = time_left.map_or(Duration::MAX, |left| left.max(MIN_WATCH));
+        let limit = watch_limit(seen, &entries);
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
         async move { timeout(limit, watch).await.unwrap_or(Ok(WatchEvent::Changed)) }.boxed()
     }

@@ -8,10 +8,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::calls::random_id;
 use super::connection::{NotificationSink, PostgresConnection};
 use super::error::within;
-use super::pool::ConnectionPool;
+use super::pool::{ConnectionPool, random_id};
 use super::primary::SLOW_SERVER_LIMIT;
 use super::watch::PolledWatches;
 use crate::base::backoff::Backoff;
@@ -22,8 +21,8 @@ const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-    // Each probe can leave one of a pooler's server connections listening.
-    let mut probes = Backoff::new(Duration::from_secs(60), Duration::from_secs(24 * 60 * 60));
+    // Each probe needs a second connection, and can leave one of a pooler's server connections listening.
+    let mut probes = Backoff::new(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
         let receiver = Arc::clone(watches);
@@ -101,7 +100,7 @@ pub(super) async fn open_listener(
 }
 
 async fn send_probe(pool: &Arc<ConnectionPool>, channel: i64) -> Result<(), StepError> {
-    let (sender, _checkout) = pool.take(false).await?;
+    let (sender, _checkout) = pool.take().await?;
     let statement =
         format!("SET LOCAL lock_timeout = '1500ms'; SET LOCAL synchronous_commit = off; NOTIFY lockkeeper_{channel}");
     execute(&sender.connection, &statement).await?;

@@ -15,6 +15,7 @@ mod listen;
 mod pool;
 mod primary;
 mod procedure;
+mod progress;
 mod removals;
 mod rows;
 mod schema;
@@ -28,14 +29,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-#[cfg(all(test, repository))]
-pub(crate) use self::config::OWN_PARAMETERS;
 pub(crate) use self::config::PostgresConfig;
+#[cfg(all(test, repository))]
+pub(crate) use self::config::parameters::OWN_PARAMETERS;
 use self::database::PostgresDatabase;
 use self::session::PostgresSession;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Moment};
 
 /// The hosts in a URL, of which one is the primary.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl PostgresServers {
     pub(crate) fn new(mut config: PostgresConfig, session: &SessionConfig, clock: Arc<dyn Clock>) -> Self {
         config.session = session.clone();
         Self {
-            database: Arc::new(PostgresDatabase::new(config)),
+            database: Arc::new(PostgresDatabase::new(config, Arc::clone(&clock))),
             clock,
         }
     }
@@ -70,6 +71,10 @@ impl Ensemble for PostgresServers {
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.database.pool.close())
+    }
+
+    fn last_progress(&self) -> Moment {
+        self.database.pool.search.progress.latest.get()
     }
 
     fn round_trips(&self) -> u64 {

@@ -28,6 +28,9 @@ const IDLE_LIMIT: Duration = Duration::from_secs(10);
 const WAIT_BUDGET: Duration = Duration::from_millis(100);
 const WAIT_WINDOW: Duration = Duration::from_secs(1);
 
+/// How often a heartbeat without a connection tries to open one, within the timeout of its session.
+const CONNECTS_PER_TIMEOUT: u32 = 6;
+
 /// The place of the connection that receives notifications. It is used first, so it is the last to close.
 const LISTENER: u64 = 0;
 
@@ -37,6 +40,9 @@ pub(super) struct ConnectionPool {
     /// Callers get connections in the order of their arrival, so no lane starves the heartbeats on a full server.
     turn: tokio::sync::Mutex<()>,
     changed: Notify,
+    /// Each lane can leave a backend waiting for the standby, so all sessions share these. With only one, a heartbeat on
+    /// a silent connection would delay that of a shorter session.
+    heartbeat_lanes: [tokio::sync::Mutex<i64>; 2],
 }
 
 struct PoolState {
@@ -64,6 +70,8 @@ pub(super) struct PooledConnection {
     /// Whether another connection has failed since its last use. They usually fail together.
     is_suspect: bool,
 }
+
+pub(super) type Checkout<'a> = (PooledConnection, ConnectionInUse<'a>);
 
 /// Counts a connection as in use.
 pub(super) struct ConnectionInUse<'a>(&'a ConnectionPool);
@@ -99,14 +107,40 @@ impl ConnectionPool {
             state: Mutex::new(state),
             turn: tokio::sync::Mutex::default(),
             changed: Notify::new(),
+            heartbeat_lanes: [(); 2].map(|()| random_id().into()),
         }
     }
 
+    pub(super) async fn heartbeat_lane(&self) -> tokio::sync::MutexGuard<'_, i64> {
+        let [first, second] = &self.heartbeat_lanes;
+        tokio::select! { biased; lane = first.lock() => lane, lane = second.lock() => lane }
+    }
+
     /// Returns the first connection that is free or new. A slow attempt to connect outlives the call, and serves the next.
-    pub(super) async fn take(
+    pub(super) async fn take(self: &Arc<Self>) -> Result<Checkout<'_>, StepError> {
+        self.take_in_turn(false).await
+    }
+
+    /// Like [`take`](Self::take). A short session cannot wait for a silent attempt to be repeated, so it makes its own.
+    pub(super) async fn take_for_heartbeat(
         self: &Arc<Self>,
-        is_heartbeat: bool,
-    ) -> Result<(PooledConnection, ConnectionInUse<'_>), StepError> {
+        session_timeout: Duration,
+    ) -> Result<Checkout<'_>, StepError> {
+        let mut taking = pin!(self.take_in_turn(true));
+        loop {
+            if let Ok(taken) = timeout(session_timeout / CONNECTS_PER_TIMEOUT, &mut taking).await {
+                return taken;
+            }
+            let this = Arc::clone(self);
+            task::spawn(&Handle::current(), async move {
+                if let Ok(Ok(connection)) = timeout(session_timeout / 2, this.search.connect(None)).await {
+                    this.add(&mut lock(&this.state), connection);
+                }
+            });
+        }
+    }
+
+    async fn take_in_turn(self: &Arc<Self>, is_heartbeat: bool) -> Result<Checkout<'_>, StepError> {
         let (asked, config) = (Instant::now(), &self.search.config.session);
         let waiting = async {
             let _turn = self.turn.lock().await;
@@ -166,18 +200,19 @@ impl ConnectionPool {
         let (opened, mut state) = (self.search.connect(None).await, lock(&self.state));
         state.is_connecting = false;
         match opened {
-            Ok(connection) => {
-                state.idle.retain(|_, idle| !idle.is_suspect);
-                state.last_place += 1;
-                let place = state.last_place;
-                self.keep(&mut state, PooledConnection::new(connection, place));
-            }
+            Ok(connection) => self.add(&mut state, connection),
             Err(error) => {
                 state.failure = Some((Instant::now(), error));
                 state.connect_after = Instant::now() + state.backoff.next();
                 self.changed.notify_waiters();
             }
         }
+    }
+
+    fn add(self: &Arc<Self>, state: &mut PoolState, connection: PostgresConnection) {
+        state.idle.retain(|_, idle| !idle.is_suspect);
+        state.last_place += 1;
+        self.keep(state, PooledConnection::new(connection, state.last_place));
     }
 
     /// Takes back a connection whose request was answered.
@@ -210,7 +245,7 @@ impl ConnectionPool {
     }
 
     /// Returns the connection that receives notifications, unless it stays in use for a while or has closed.
-    pub(super) async fn take_listener(&self) -> Option<(PooledConnection, ConnectionInUse<'_>)> {
+    pub(super) async fn take_listener(&self) -> Option<Checkout<'_>> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
         if !lock(&self.state).idle.contains_key(&LISTENER) {
@@ -278,4 +313,10 @@ impl PooledConnection {
             is_suspect: false,
         }
     }
+}
+
+/// A number that no other keeper has, above zero.
+pub(super) fn random_id() -> i64 {
+    let random = getrandom::u64().expect("the operating system must provide random bytes");
+    (random >> 1 | 1).cast_signed()
 }

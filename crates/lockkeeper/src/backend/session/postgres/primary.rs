@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
+use super::progress::SlowProgress;
+use crate::base::clock::Clock;
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
@@ -22,6 +24,7 @@ pub(super) const SLOW_SERVER_LIMIT: Duration = Duration::from_secs(30);
 pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
     pub(super) round_trips: AtomicU64,
+    pub(super) progress: SlowProgress,
     /// When the current server was started, which identifies it even behind a proxy. Only a flush reveals a deposed
     /// primary, so all connections follow the latest new connection or confirmed heartbeat.
     current: AtomicU64,
@@ -31,10 +34,11 @@ pub(super) struct PrimarySearch {
 }
 
 impl PrimarySearch {
-    pub(super) fn new(config: PostgresConfig) -> Self {
+    pub(super) fn new(config: PostgresConfig, clock: Arc<dyn Clock>) -> Self {
         Self {
             config: Arc::new(config),
             round_trips: AtomicU64::new(0),
+            progress: SlowProgress::new(clock),
             current: AtomicU64::new(0),
             last_used: Mutex::default(),
             last_refusal: Mutex::default(),
@@ -70,7 +74,9 @@ impl PrimarySearch {
     ) -> Result<PostgresConnection, StepError> {
         *lock(&self.last_refusal) = None;
         let attempt = move |address| async move {
+            let began = Instant::now();
             let opened = PostgresConnection::open(&self.config, address, sink, mode).await;
+            let opened = opened.inspect(|_| self.progress.note_reply(began));
             *lock(&self.last_refusal) = opened.as_ref().err().map(|error| error.cause.clone());
             opened.map_err(|error| StepError::none(error.cause))
         };

@@ -166,7 +166,7 @@ const PLANTED: &[(&str, Alteration)] = &[
         }
     }),
     ("a leave that does not break the round", |step| {
-        if let Some(action @ BarrierAction::Leave) = at_barrier(step) {
+        if let Some(action @ BarrierAction::Leave { .. }) = at_barrier(step) {
             *action = BarrierAction::Heartbeat { lease: 1 };
         }
     }),

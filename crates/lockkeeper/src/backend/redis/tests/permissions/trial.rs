@@ -378,8 +378,8 @@ impl Trial {
             let operation = Operation::new(&target, Action::Barrier(action), idempotency_key);
             self.step(Step::Operate(operation)).await
         };
-        let parties = 2;
-        for last in [BarrierAction::Open, BarrierAction::Leave] {
+        let (parties, lease) = (2, 9_000);
+        for last in [BarrierAction::Open { lease }, BarrierAction::Leave { lease }] {
             let (first, second) = (owner(), owner());
             for (lease, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
                 act(BarrierAction::Arrive { parties, lease, acts }, party).await;
@@ -389,7 +389,7 @@ impl Trial {
             act(last, &second).await;
             act(BarrierAction::Heartbeat { lease: 60_000 }, &first).await;
         }
-        act(BarrierAction::Leave, &owner()).await;
+        act(BarrierAction::Leave { lease }, &owner()).await;
         act(BarrierAction::Reset { parties }, &owner()).await;
         self.admin(&["DEL", target.key()]).await;
         self.admin(&["HSET", target.key(), "mode", "read"]).await;

@@ -236,6 +236,11 @@ impl TransactBatch {
                 && !(next.conditions.iter().any(is_binding) && shares_name()))
     }
 
+    /// Whether the batch has calls, and `next` belongs to another session than they do.
+    pub(super) fn is_for_other_session(&self, next: &TransactRequest) -> bool {
+        !self.reads.is_empty() && self.request.session != next.session
+    }
+
     pub(super) fn push(&mut self, mut next: TransactRequest) {
         fn append<T>(all: &mut Vec<CallRow<T>>, rows: Vec<CallRow<T>>, call: usize) {
             all.extend(rows.into_iter().map(|CallRow { row, .. }| CallRow { call, row }));

@@ -18,7 +18,7 @@ use self::table::{
 use super::calls::CallQueue;
 use super::rows::RowKey;
 use crate::backend::session::reply_of;
-use crate::backend::session::snapshot::{Entry, Role};
+use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::WatchEvent;
 use crate::base::lock;
 use crate::engine::StepError;
@@ -28,6 +28,12 @@ const ROWS_PER_POLL: usize = 1_200;
 
 /// How many notifications are kept for watches that have yet to start. One can overtake the reply to a commit.
 const KEPT_MESSAGES: usize = 256;
+
+/// The pause before the next try, if a session is overdue and could not be expired.
+const MIN_WATCH: Duration = Duration::from_millis(50);
+
+/// What each applicant ahead adds to the shortest watch in a long queue.
+const WATCH_PER_APPLICANT: Duration = Duration::from_millis(100);
 
 const GRANTED: WatchEvent = WatchEvent::FirstRemoved {
     revision: 0,
@@ -256,4 +262,19 @@ impl PolledWatches {
             table.poll_within(key, pause);
         }
     }
+}
+
+/// How long a watch lasts. No server ends a session by itself, so it ends when one that it waits for may have expired.
+///
+/// A semaphore's waiter then reads all applicants, so those far from the head wait longer. They lose little, because
+/// the heartbeats of the others find expired sessions too.
+pub(super) fn watch_limit(seen: &Snapshot, entries: &[Entry]) -> Duration {
+    let awaited = if entries.is_empty() { &seen.entries } else { entries };
+    let in_sessions = awaited.iter().filter(|entry| entry.role != Role::Cooldown);
+    let time_left = in_sessions.filter_map(|entry| entry.time_left).min();
+    let position = entries.first().map_or(0, |ahead| ahead.position);
+    let is_ahead = |entry: &&Entry| matches!(entry.role, Role::Applicant(_)) && entry.position < position;
+    let far_ahead = seen.entries.iter().filter(is_ahead).skip(SHORT_QUEUE);
+    let shortest = MIN_WATCH + far_ahead.map(|_| WATCH_PER_APPLICANT).sum::<Duration>();
+    time_left.map_or(Duration::MAX, |left| left.max(shortest))
 }

@@ -1,7 +1,8 @@
 use futures_util::FutureExt;
 
 use super::*;
-use crate::backend::session::postgres::rows::EntryRow;
+use crate::backend::session::postgres::rows::{EntryRow, SnapshotRow};
+use crate::base::name::Name;
 
 /// The watch of the entry `id` of the session 7, which waits behind a holder.
 fn waiter(
@@ -52,4 +53,15 @@ async fn a_holder_is_polled_however_many_callers_wait() {
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
     sleep(QUIET_INTERVAL).await;
     assert!(watches.take_due().0.iter().any(|(name, _)| name == "held"));
+}
+
+#[test]
+fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
+    let applicant = |id| json!([id, id, "owner", "applicant", id, null, null, "1", [3_000], null]);
+    let row = json!([1, null, Vec::from_iter((1..=500).map(applicant)), 0]);
+    let seen = (serde_json::from_value::<SnapshotRow>(row).unwrap()).into_snapshot(&Name::new("a").unwrap());
+    let limits = Vec::from_iter(seen.entries.windows(2).map(|pair| watch_limit(&seen, pair)));
+    assert_eq!(limits[..SHORT_QUEUE], [Duration::from_secs(3); SHORT_QUEUE]);
+    let reads_per_second: f64 = limits.iter().map(|limit| limit.as_secs_f64().recip()).sum();
+    assert!(reads_per_second < 50.0, "{reads_per_second}");
 }

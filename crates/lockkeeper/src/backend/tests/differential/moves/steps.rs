@@ -252,8 +252,8 @@ impl Moves {
                 acts: self.random.bool(),
             },
             22..27 => BarrierAction::Heartbeat { lease },
-            27..32 => BarrierAction::Open,
-            32..34 => BarrierAction::Leave,
+            27..32 => BarrierAction::Open { lease },
+            32..34 => BarrierAction::Leave { lease },
             34..38 => BarrierAction::Reset { parties },
             _ => BarrierAction::Query,
         };

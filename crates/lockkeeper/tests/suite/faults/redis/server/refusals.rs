@@ -152,6 +152,8 @@ impl Condition {
             Self::CannotPersist => &["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"],
         };
         cmd(words[0]).arg(&words[1..]).exec_async(&mut admin).await.unwrap();
+        // `SCRIPT KILL` replies before the script has stopped.
+        wait_until("a reply", SOON, async || cmd("PING").exec_async(&mut admin).await).await;
     }
 }
 

@@ -1,0 +1,99 @@
+//! The hosts and ports of a URL, which its parameters and the environment may replace.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::parameters::setting;
+use crate::connect::url::{ServerUrl, decode, invalid};
+use crate::connect::{CertificateCheck, TlsSettings};
+use crate::error::Error;
+
+const DEFAULT_PORT: u16 = 5432;
+
+/// Where Debian's and Red Hat's servers have their sockets.
+const SOCKET_FOLDER: &str = "/var/run/postgresql";
+
+/// Returns where to connect. If `hostaddr` replaces a host, `tls` gets the host's name.
+pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Result<Vec<(String, u16)>, Error> {
+    let (parameters, (hosts_in_url, ports_in_url)) = (&url.parameters, hosts_and_ports(url)?);
+    let list = |name, in_url| {
+        let values = setting(parameters, name, in_url);
+        Vec::from_iter(values.iter().flat_map(|values| values.split(',')).map(str::to_owned))
+    };
+    let names_host = hosts_in_url.is_some() || parameters.get("host").is_some();
+    let (mut hosts, addresses) = (list("host", hosts_in_url), list("hostaddr", None));
+    if names_host && !addresses.is_empty() && parameters.get("hostaddr").is_none() && hosts != addresses {
+        return Err(invalid(
+            "libpq would connect to PGHOSTADDR, and sqlx to the URL's host; add hostaddr= with the address that the \
+             application uses, or unset the variable",
+        ));
+    }
+    if hosts.is_empty() {
+        hosts.resize(addresses.len().max(1), String::new());
+    }
+    if !addresses.is_empty() {
+        replace_by_addresses(&mut hosts, addresses, tls)?;
+    }
+    for host in hosts.iter_mut().filter(|host| host.is_empty()) {
+        let is_local = Path::new(SOCKET_FOLDER).is_dir();
+        host.push_str(if is_local { SOCKET_FOLDER } else { "localhost" });
+    }
+    if hosts.len() > 1 && hosts.iter().any(|host| host.starts_with('/')) {
+        return Err(invalid("a unix socket must be the only host"));
+    }
+    let number = |port: &String| match &**port {
+        "" => Some(DEFAULT_PORT),
+        port => port.parse().ok().filter(|port| *port > 0),
+    };
+    let ports: Option<Vec<u16>> = list("port", ports_in_url).iter().map(number).collect();
+    let ports = match ports.as_deref() {
+        Some([]) => &[DEFAULT_PORT][..],
+        Some(ports) if ports.len() == 1 || ports.len() == hosts.len() => ports,
+        _ => return Err(invalid("port must be one number, or one number for each host")),
+    };
+    Ok(hosts.into_iter().zip(ports.iter().copied().cycle()).collect())
+}
+
+/// Turns `one:1,two` into the values `one,two` and `1,` of the parameters `host` and `port`, as libpq does.
+fn hosts_and_ports(url: &ServerUrl<'_>) -> Result<(Option<String>, Option<String>), Error> {
+    let (_, authority) = url.login_and_hosts();
+    if authority.is_empty() || authority.starts_with(':') {
+        return Ok((None, authority.strip_prefix(':').map(str::to_owned)));
+    }
+    let hosts = Vec::from_iter(url.hosts(DEFAULT_PORT)?.into_iter().map(|(host, _)| host)).join(",");
+    let ports = authority.split(',').map(|address| match address.rsplit_once(':') {
+        Some((_, port)) if !port.ends_with(']') => port,
+        _ => "",
+    });
+    let ports = Vec::from_iter(ports).join(",");
+    Ok((Some(decode(&hosts)?), Some(ports).filter(|ports| !ports.is_empty())))
+}
+
+/// Applies `hostaddr`, with which a host is only the name that the server's certificate must have.
+fn replace_by_addresses(
+    hosts: &mut [String],
+    addresses: Vec<String>,
+    tls: Option<&mut TlsSettings>,
+) -> Result<(), Error> {
+    let is_valid = |address: &String| address.is_empty() || address.parse::<IpAddr>().is_ok();
+    if addresses.len() != hosts.len() || !addresses.iter().all(is_valid) {
+        return Err(invalid("hostaddr must have one IP address for each host"));
+    }
+    if let Some(tls) = tls.filter(|tls| tls.server_name.is_none()) {
+        if hosts.iter().all(|host| *host == hosts[0]) {
+            tls.server_name = Some(hosts[0].clone()).filter(|host| !host.is_empty() && !host.starts_with('/'));
+        } else if tls.certificate_check == CertificateCheck::IssuerAndName {
+            return Err(invalid(
+                "with hostaddr, the certificates of all hosts must share one name; give it as tls-server-name",
+            ));
+        }
+    }
+    for (host, address) in hosts
+        .iter_mut()
+        .zip(addresses)
+        .filter(|(_, address)| !address.is_empty())
+    {
+        *host = address;
+    }
+    Ok(())
+}

@@ -1,0 +1,176 @@
+//! Which parameters a URL may have, and the environment variables that stand in for them.
+
+use std::env;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::connect::url::{ServerUrl, UrlParameters, decode, invalid};
+use crate::error::Error;
+
+/// The parameters of Lockkeeper beside the common ones, in the order of the documentation.
+pub(crate) const OWN_PARAMETERS: [&str; 1] = ["lockkeeper-schema"];
+
+/// The parameters of libpq that take effect, each with the environment variable that stands in for it.
+const LIBPQ_PARAMETERS: [(&str, &str); 14] = [
+    ("host", "PGHOST"),
+    ("hostaddr", "PGHOSTADDR"),
+    ("port", "PGPORT"),
+    ("user", "PGUSER"),
+    ("password", "PGPASSWORD"),
+    ("dbname", "PGDATABASE"),
+    ("options", "PGOPTIONS"),
+    ("application_name", "PGAPPNAME"),
+    ("connect_timeout", "PGCONNECT_TIMEOUT"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslkey", "PGSSLKEY"),
+    ("channel_binding", "PGCHANNELBINDING"),
+];
+
+/// The settings of libpq that choose or verify the server, and that a keeper cannot follow.
+///
+/// Each has its environment variable, the values that change nothing for a keeper, and advice.
+const REFUSED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
+    (
+        "service",
+        "PGSERVICE",
+        &[],
+        "write the service's host, port, database and user into the URL",
+    ),
+    (
+        "sslsni",
+        "PGSSLSNI",
+        &["1"],
+        "write the server's IP address as the host",
+    ),
+    (
+        "gssencmode",
+        "PGGSSENCMODE",
+        &["disable", "prefer"],
+        "use sslmode=verify-full in place of GSSAPI",
+    ),
+    ("requiressl", "PGREQUIRESSL", &["0"], "use sslmode=verify-full"),
+    ("require_auth", "PGREQUIREAUTH", &[], "use channel_binding=require"),
+    (
+        "requirepeer",
+        "PGREQUIREPEER",
+        &[],
+        "let only the server write to the socket's folder",
+    ),
+    (
+        "sslcrl",
+        "PGSSLCRL",
+        &[],
+        "trust only the server's own certificate with sslrootcert",
+    ),
+    (
+        "sslcrldir",
+        "PGSSLCRLDIR",
+        &[],
+        "trust only the server's own certificate with sslrootcert",
+    ),
+];
+
+/// The parameters that only concern the application's own connections. A keeper always looks for the primary.
+const IGNORED_PARAMETERS: [&str; 26] = [
+    "schema",
+    "currentSchema",
+    "target_session_attrs",
+    "load_balance_hosts",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "tcp_user_timeout",
+    "client_encoding",
+    "fallback_application_name",
+    "gssdelegation",
+    "gsslib",
+    "krbsrvname",
+    "sslcompression",
+    "sslnegotiation",
+    "statement-cache-capacity",
+    "statement_cache_size",
+    "prepared_statement_cache_size",
+    "socket_timeout",
+    "supa",
+    "search_path",
+    "pgbouncer",
+    "connection_limit",
+    "pool_timeout",
+    "pool_max_conns",
+];
+
+/// Replaces other drivers' spellings of parameters by those of libpq.
+pub(super) fn normalized(url: &str) -> Result<String, Error> {
+    let Some((start, query)) = url.trim().split_once('?') else {
+        return Ok(url.to_owned());
+    };
+    let (mut pairs, mut options) = (Vec::new(), Vec::new());
+    for pair in query.split('&') {
+        let (name, value) = pair.split_once('=').unwrap_or_default();
+        let name = decode(name)?;
+        if let Some(option) = name.strip_prefix("options[").and_then(|rest| rest.strip_suffix(']')) {
+            // This form is that of sqlx, for which a plus is a space. The server splits options at bare spaces.
+            let option = format!("{option}={}", decode(&value.replace('+', " "))?);
+            let option = format!("-c {}", option.replace('\\', r"\\").replace(' ', r"\ "));
+            options.push(utf8_percent_encode(&option, NON_ALPHANUMERIC).to_string());
+            continue;
+        }
+        match (&*name, value) {
+            ("options", _) if value.contains("-c+") => options.push(value.replace('+', "%20")),
+            ("options", _) => options.push(value.to_owned()),
+            ("ssl", "true") | ("sslmode", "no-verify") => pairs.push("sslmode=require".to_owned()),
+            ("ssl", "false") => pairs.push("sslmode=disable".to_owned()),
+            ("ssl" | "ssl-mode" | "sslmode", mode) => pairs.push(format!("sslmode={}", mode.to_ascii_lowercase())),
+            ("ssl-root-cert" | "ssl-ca", file) => pairs.push(format!("sslrootcert={file}")),
+            ("ssl-cert", file) => pairs.push(format!("sslcert={file}")),
+            ("ssl-key", file) => pairs.push(format!("sslkey={file}")),
+            _ => pairs.push(pair.to_owned()),
+        }
+    }
+    if !options.is_empty() {
+        pairs.insert(0, format!("options={}", options.join("%20")));
+    }
+    // For libpq a plus is not a space.
+    Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
+}
+
+/// Parses a [normalized] URL, and refuses the parameters that a keeper cannot follow.
+pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
+    let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
+    let refused = REFUSED_PARAMETERS.map(|(name, ..)| name);
+    let url = ServerUrl::parse(
+        url,
+        &[&OWN_PARAMETERS[..], &libpq, &refused, &IGNORED_PARAMETERS].concat(),
+    )?;
+    check_supported(&url.parameters).map(|()| url)
+}
+
+fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
+    for (name, variable, harmless, advice) in REFUSED_PARAMETERS {
+        let (source, value) = match parameters.get(name) {
+            Some(value) => (format!("the parameter {name}"), value.into()),
+            None => (
+                format!("the variable {variable}"),
+                env::var_os(variable).unwrap_or_default(),
+            ),
+        };
+        if !value.is_empty() && !harmless.iter().any(|harmless| value == *harmless) {
+            return Err(invalid(format!(
+                "{source} chooses or verifies the server in a way that is not supported; {advice}, and then unset it"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The value of a parameter, or else that from another part of the URL, or else that of the environment.
+pub(super) fn setting(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Option<String> {
+    let (_, variable) = LIBPQ_PARAMETERS.iter().find(|(known, _)| *known == name)?;
+    let value = parameters.get(name).map(str::to_owned).or(in_url);
+    value
+        .or_else(|| env::var(variable).ok())
+        .filter(|value| !value.is_empty())
+}
