@@ -15,9 +15,10 @@ impl SessionEngine {
     /// The proof counts from before the login. After a slow one, the first heartbeat would come too late for a hold.
     pub(super) async fn refresh_after_opening(&self, session: &dyn Session) {
         let proof = session.proof();
-        if proof.time_left(self.now()) < proof.timeout / 2 {
-            drop(timeout(proof.timeout / 2, session.heartbeat()).await);
-        }
+        let is_old = || proof.since().plus(proof.timeout / 2) < self.now();
+        // On ZooKeeper it takes two.
+        let refreshing = async { while is_old() && session.heartbeat().await.is_ok() {} };
+        drop(timeout(proof.timeout / 2, refreshing).await);
     }
 
     /// Does the background work of a session until it has ended, or until the keeper closes.
