@@ -71,7 +71,7 @@ pub(super) struct PooledConnection {
     is_suspect: bool,
 }
 
-pub(super) type Checkout<'a> = (PooledConnection, ConnectionInUse<'a>);
+pub(super) type TakenConnection<'a> = (PooledConnection, ConnectionInUse<'a>);
 
 /// Counts a connection as in use.
 pub(super) struct ConnectionInUse<'a>(&'a ConnectionPool);
@@ -117,7 +117,7 @@ impl ConnectionPool {
     }
 
     /// Returns the first connection that is free or new. A slow attempt to connect outlives the call, and serves the next.
-    pub(super) async fn take(self: &Arc<Self>) -> Result<Checkout<'_>, StepError> {
+    pub(super) async fn take(self: &Arc<Self>) -> Result<TakenConnection<'_>, StepError> {
         self.take_in_turn(false).await
     }
 
@@ -125,7 +125,7 @@ impl ConnectionPool {
     pub(super) async fn take_for_heartbeat(
         self: &Arc<Self>,
         session_timeout: Duration,
-    ) -> Result<Checkout<'_>, StepError> {
+    ) -> Result<TakenConnection<'_>, StepError> {
         let mut taking = pin!(self.take_in_turn(true));
         loop {
             if let Ok(taken) = timeout(session_timeout / CONNECTS_PER_TIMEOUT, &mut taking).await {
@@ -140,7 +140,7 @@ impl ConnectionPool {
         }
     }
 
-    async fn take_in_turn(self: &Arc<Self>, is_heartbeat: bool) -> Result<Checkout<'_>, StepError> {
+    async fn take_in_turn(self: &Arc<Self>, is_heartbeat: bool) -> Result<TakenConnection<'_>, StepError> {
         let (asked, config) = (Instant::now(), &self.search.config.session);
         let waiting = async {
             let _turn = self.turn.lock().await;
@@ -245,7 +245,7 @@ impl ConnectionPool {
     }
 
     /// Returns the connection that receives notifications, unless it stays in use for a while or has closed.
-    pub(super) async fn take_listener(&self) -> Option<Checkout<'_>> {
+    pub(super) async fn take_listener(&self) -> Option<TakenConnection<'_>> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
         if !lock(&self.state).idle.contains_key(&LISTENER) {
