@@ -33,6 +33,8 @@ struct Controls {
     jam: Option<&'static str>,
     /// How many of the next connections are silent for good.
     to_swallow: usize,
+    /// How many of the next connections are closed at once.
+    to_refuse: usize,
     /// How often each of these was called.
     cuts: u64,
     strandings: u64,
@@ -45,6 +47,7 @@ struct State {
     /// How many bytes were held back since the last release.
     held: AtomicUsize,
     reply_bytes: AtomicUsize,
+    accepted: AtomicUsize,
 }
 
 /// A relay in front of one server. Dropping it closes its connections.
@@ -104,6 +107,17 @@ impl Relay {
     /// Accepts the next `count` connections and never answers them, like a proxy that is changing its route.
     pub fn swallow_connections(&self, count: usize) {
         self.change(|controls| controls.to_swallow = count);
+    }
+
+    /// Closes the next `count` connections at once, like a server that is restarting.
+    pub fn refuse_connections(&self, count: usize) {
+        self.change(|controls| controls.to_refuse = count);
+    }
+
+    /// How many connections the clients have opened.
+    #[must_use]
+    pub fn accepted(&self) -> usize {
+        self.state.accepted.load(Ordering::SeqCst)
     }
 
     /// How many bytes the server has sent to its clients.
@@ -195,6 +209,11 @@ async fn connect(server: SocketAddr) -> std::io::Result<TcpStream> {
 async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> std::io::Result<()> {
     let mut changes = state.controls.subscribe();
     let first = changes.borrow().clone();
+    state.accepted.fetch_add(1, Ordering::SeqCst);
+    if first.to_refuse > 0 {
+        (state.controls).send_modify(|controls| controls.to_refuse = first.to_refuse - 1);
+        return Ok(());
+    }
     if first.to_swallow > 0 {
         (state.controls).send_modify(|controls| controls.to_swallow = first.to_swallow - 1);
     }

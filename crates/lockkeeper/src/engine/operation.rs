@@ -55,6 +55,15 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    /// Whether it only asks for the object's state. Each such call has an idempotency key of its own.
+    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+    pub(crate) const fn is_query(self) -> bool {
+        matches!(
+            self,
+            Self::Count | Self::CountPermits | Self::AwaitLatch { .. } | Self::Barrier(BarrierAction::Query)
+        )
+    }
+
     /// The lease of a barrier's participant, if the action states it.
     pub(crate) const fn lease(self) -> Option<Duration> {
         match self {

@@ -15,6 +15,13 @@ use crate::error::Refusal;
 /// How often a request that arrived too late is retried without a pause. The first retry usually succeeds.
 const MAX_LATE_RETRIES: u32 = 3;
 
+/// A request is *overtaken* if it times out while the server answers others. After this many, a step without a lease
+/// gets the longest time limits, because the server may always need longer for it.
+const OVERTAKEN_BEFORE_LONG_LIMITS: u32 = 2;
+
+/// After this many, such a step fails. Otherwise the answers to others would keep its caller waiting for ever.
+const MAX_OVERTAKEN: u32 = 12;
+
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(5);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -29,7 +36,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
     step: impl Fn() -> S,
 ) -> Result<Answer<S::Reply>, FailureStreak> {
     let mut backoff = None;
-    let mut late_retries = 0;
+    let (mut late_retries, mut overtaken) = (0, 0);
     let mut failures = None::<FailureStreak>;
     let own_pace = ReplyPace::new();
     loop {
@@ -38,16 +45,24 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let step = step().into();
         let is_acquire = matches!(step, Step::Acquire(_));
         let (requests, lease) = match &step {
-            Step::Acquire(step) => (Some(Arc::clone(&step.requests)), Duration::from_millis(step.lease)),
+            Step::Acquire(step) => (
+                Some(Arc::clone(&step.requests)),
+                Some(Duration::from_millis(step.lease)),
+            ),
             Step::Renew(steps) if steps.len() == 1 => (
                 Some(Arc::clone(&steps[0].requests)),
-                Duration::from_millis(steps[0].longest),
+                Some(Duration::from_millis(steps[0].longest)),
             ),
-            Step::Operate(step) => (None, step.action.lease().unwrap_or(DEFAULT_LEASE)),
-            _ => (None, DEFAULT_LEASE),
+            Step::Operate(step) => (None, step.action.lease()),
+            _ => (None, None),
+        };
+        let assumed_lease = if overtaken < OVERTAKEN_BEFORE_LONG_LIMITS {
+            DEFAULT_LEASE
+        } else {
+            Duration::MAX
         };
         let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
-        let limit = left.min(pace.limit(core.settings.response_limit, lease));
+        let limit = left.min(pace.limit(core.settings.response_limit, lease.unwrap_or(assumed_lease)));
         let result = core.send::<S>(lane, name, step, limit).await;
         pace.note(core.clock_now().since(sent));
         let mut error = match result {
@@ -57,6 +72,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let (now, answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
         if error.silence().is_some() {
             patience = patience.after_answer(answered);
+            overtaken += u32::from(lease.is_none() && answered > sent);
         }
         let until = patience.end();
         let again = match error.cause {
@@ -75,9 +91,11 @@ pub(crate) async fn ask_until<S: TypedStep>(
             ),
         };
         // If the retry would come too late, fail now instead of sleeping first.
-        let is_last = !error.is_transient() || again >= until.min(patience.last_retry);
+        let is_last = !error.is_transient() || again >= until.min(patience.last_retry) || overtaken >= MAX_OVERTAKEN;
         // A server that refuses may be slow at that. Only a request that had its whole time shows that it fell silent.
-        let was_cut_short = is_last && error.silence().is_some() && limit < core.settings.response_limit;
+        // An answer to another request shows that the refusals have ended.
+        let was_cut_short =
+            is_last && error.silence().is_some() && answered <= sent && limit < core.settings.response_limit;
         if was_cut_short && let Some(refusal @ Cause::Refused(..)) = failures.as_ref().map(|streak| &streak.error.cause)
         {
             error.cause = refusal.clone();

@@ -121,3 +121,47 @@ async fn a_last_retry_that_has_too_little_time_does_not_hide_a_refusal(store: Sl
     let result = keeper.mutex("a").try_lock().await;
     assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
 }
+
+/// Runs `call` while the server answers other calls of the keeper.
+async fn beside_quick_calls<T>(keeper: &Keeper, call: impl Future<Output = T>) -> T {
+    let others = async {
+        for _ in 0..6_000 {
+            keeper.latch("quick").count().await.unwrap();
+            sleep(ms(100)).await;
+        }
+    };
+    tokio::select! { biased; result = call => result, () = others => panic!("the call waits for ever") }
+}
+
+#[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
+async fn a_read_that_always_takes_longer_than_its_limit_ends(store: SlowStore) {
+    // A session has its own time limit, which the quick calls keep short.
+    for (delay, succeeds) in [(secs(4), matches!(store, SlowStore::Redis)), (secs(300), false)] {
+        let (_seeded, network) = (seed(1), Network::new());
+        let [(keeper, link), _] = keepers(&network, store);
+        let _slow = link.on(Matcher::requests().named("slow")).delay_replies(delay);
+        let result = beside_quick_calls(&keeper, keeper.latch("slow").wait()).await;
+        assert_eq!(result.is_ok(), succeeds, "{delay:?}: {result:?}");
+    }
+}
+
+#[test(paused, model = [SlowStore::Redis])]
+async fn a_refusal_that_has_passed_does_not_hide_a_timeout(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    let requests = || link.on(Matcher::requests().named("a"));
+    let _refusing = requests().nth(1).refuse(Refusal::NotReady);
+    let _silent = requests().nth(2).black_hole();
+    let result = beside_quick_calls(&keeper, keeper.latch("a").limit(secs(1)).wait()).await;
+    assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, SlowStore::Session(flavour));
+    // Opening the session and reading the latch take longer together than the first request may.
+    let _slow = link.on(Matcher::requests()).delay_replies(ms(1_500));
+    let (end, took) = timed(keeper.latch("a").wait()).await;
+    assert!(end.is_ok() && took < secs(5), "{end:?} after {took:?}");
+}

@@ -118,7 +118,7 @@ impl CallQueue {
         Self {
             pool: Arc::clone(pool),
             kind,
-            lane: (kind == CallKind::Flushed).then(random_id),
+            lane: (kind != CallKind::Unflushed).then(random_id),
             calls: Arc::new(Mutex::new(Grouping::new())),
             pace: Arc::default(),
             overdue: Arc::new(Semaphore::new(MAX_OVERDUE)),
@@ -162,15 +162,11 @@ impl CallQueue {
     }
 
     /// Runs until no call waits.
-    async fn run(mut self) {
-        let pool = Arc::clone(&self.pool);
+    async fn run(self) {
         while lock(&self.calls).keeps_sender(1) {
-            let (taken, _lane) = if let CallKind::Heartbeat(session_timeout) = self.kind {
-                let lane = pool.heartbeat_lane().await;
-                self.lane = Some(*lane);
-                (pool.take_for_heartbeat(session_timeout).await, Some(lane))
-            } else {
-                (pool.take().await, None)
+            let taken = match self.kind {
+                CallKind::Heartbeat(session_timeout) => self.pool.take_for_heartbeat(session_timeout).await,
+                _ => self.pool.take().await,
             };
             match taken {
                 Ok((connection, _checkout)) => self.send_next(connection).await,
@@ -247,7 +243,8 @@ impl CallQueue {
         let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit());
         let finish = move |(pooled, result): F::Output| {
             if result.is_ok() {
-                this.pace.note(sent.elapsed());
+                // A reply shows how long the server needs, so the next limit needs less room than after a timeout.
+                this.pace.note(sent.elapsed() / 2);
                 this.lane.inspect(|_| this.pool.search.progress.flush_succeeded());
                 this.pool.search.progress.note_reply(sent);
             }

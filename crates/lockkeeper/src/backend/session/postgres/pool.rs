@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::connection::PostgresConnection;
 use super::primary::PrimarySearch;
@@ -28,8 +28,8 @@ const IDLE_LIMIT: Duration = Duration::from_secs(10);
 const WAIT_BUDGET: Duration = Duration::from_millis(100);
 const WAIT_WINDOW: Duration = Duration::from_secs(1);
 
-/// How often a heartbeat without a connection tries to open one, within the timeout of its session.
-const CONNECTS_PER_TIMEOUT: u32 = 6;
+/// For a heartbeat, an attempt to connect has stalled after the session's timeout divided by this.
+const STALLS_PER_TIMEOUT: u32 = 6;
 
 /// The place of the connection that receives notifications. It is used first, so it is the last to close.
 const LISTENER: u64 = 0;
@@ -40,9 +40,8 @@ pub(super) struct ConnectionPool {
     /// Callers get connections in the order of their arrival, so no lane starves the heartbeats on a full server.
     turn: tokio::sync::Mutex<()>,
     changed: Notify,
-    /// Each lane can leave a backend waiting for the standby, so all sessions share these. With only one, a heartbeat on
-    /// a silent connection would delay that of a shorter session.
-    heartbeat_lanes: [tokio::sync::Mutex<i64>; 2],
+    /// Ends the pause before the next attempt to connect.
+    skip_pause: Notify,
 }
 
 struct PoolState {
@@ -107,13 +106,8 @@ impl ConnectionPool {
             state: Mutex::new(state),
             turn: tokio::sync::Mutex::default(),
             changed: Notify::new(),
-            heartbeat_lanes: [(); 2].map(|()| random_id().into()),
+            skip_pause: Notify::new(),
         }
-    }
-
-    pub(super) async fn heartbeat_lane(&self) -> tokio::sync::MutexGuard<'_, i64> {
-        let [first, second] = &self.heartbeat_lanes;
-        tokio::select! { biased; lane = first.lock() => lane, lane = second.lock() => lane }
     }
 
     /// Returns the first connection that is free or new. A slow attempt to connect outlives the call, and serves the next.
@@ -121,22 +115,32 @@ impl ConnectionPool {
         self.take_in_turn(false).await
     }
 
-    /// Like [`take`](Self::take). A short session cannot wait for a silent attempt to be repeated, so it makes its own.
+    /// Like [`take`](Self::take), at the pace of the session.
+    ///
+    /// Heartbeats have their own pauses between retries, so they skip that of the pool. A short session cannot wait for
+    /// a silent attempt to be repeated either, so it makes one more at a time.
     pub(super) async fn take_for_heartbeat(
         self: &Arc<Self>,
         session_timeout: Duration,
     ) -> Result<TakenConnection<'_>, StepError> {
-        let mut taking = pin!(self.take_in_turn(true));
-        loop {
-            if let Ok(taken) = timeout(session_timeout / CONNECTS_PER_TIMEOUT, &mut taking).await {
-                return taken;
-            }
-            let this = Arc::clone(self);
-            task::spawn(&Handle::current(), async move {
-                if let Ok(Ok(connection)) = timeout(session_timeout / 2, this.search.connect(None)).await {
-                    this.add(&mut lock(&this.state), connection);
+        lock(&self.state).connect_after = Instant::now();
+        self.skip_pause.notify_waiters();
+        let repeating = async {
+            loop {
+                sleep(session_timeout / STALLS_PER_TIMEOUT).await;
+                if lock(&self.state).is_connecting {
+                    let attempt = timeout(session_timeout / 2, Arc::clone(self).connect_beside());
+                    drop(task::run_on(&Handle::current(), attempt).await);
                 }
-            });
+            }
+        };
+        tokio::select! { biased; taken = self.take_in_turn(true) => taken, never = repeating => never }
+    }
+
+    /// Connects beside the attempt that is running, which also reports any failure.
+    async fn connect_beside(self: Arc<Self>) {
+        if let Ok(connection) = self.search.connect(None).await {
+            self.add(&mut lock(&self.state), connection);
         }
     }
 
@@ -188,14 +192,15 @@ impl ConnectionPool {
         let is_needed = state.in_use == 0 || state.waited.1 + waited >= WAIT_BUDGET;
         if is_needed && !state.is_connecting && state.in_use < MAX_CONNECTIONS {
             (state.is_connecting, state.waited.1) = (true, Duration::ZERO);
-            task::spawn(&Handle::current(), Arc::clone(self).connect(state.connect_after));
+            task::spawn(&Handle::current(), Arc::clone(self).connect());
         }
         None
     }
 
-    async fn connect(self: Arc<Self>, after: Instant) {
+    async fn connect(self: Arc<Self>) {
+        let (skipped, after) = (self.skip_pause.notified(), lock(&self.state).connect_after);
         if after > Instant::now() {
-            sleep_until(after).await;
+            drop(timeout_at(after, skipped).await);
         }
         let (opened, mut state) = (self.search.connect(None).await, lock(&self.state));
         state.is_connecting = false;

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use lockkeeper::{HoldState, Keeper, Lease, MutexGuard, Refusal};
+use lockkeeper::{HoldState, Keeper, LatchEnd, Lease, MutexGuard, Refusal};
 use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, StatementRelay};
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-use super::{PATIENCE, assert_refused, enqueue, lock, quiet, site, try_connect};
-use crate::fixture::{soon, spawn, until};
+use super::{PATIENCE, assert_refused, beating, enqueue, lock, next_heartbeat, quiet, site, try_connect};
+use crate::fixture::{HOUR, soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
@@ -166,10 +166,85 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
 #[test(timed, multi_thread)]
 async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
     let site = site().await;
-    let guard = super::beating(&site.url_of(&[site.relay.address()]), "a", 2).await;
-    super::next_heartbeat(&guard).await;
+    let guard = beating(&site.url_of(&[site.relay.address()]), "a", 2).await;
+    next_heartbeat(&guard).await;
     site.relay.swallow_connections(1);
     site.relay.cut();
     let loss = timeout(Duration::from_secs(3), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
+}
+
+/// With the pauses that other calls make, so many attempts would outlast the lease.
+#[test(timed, multi_thread)]
+async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
+    let site = site().await;
+    let guard = beating(&site.url_of(&[site.relay.address()]), "a", 4).await;
+    next_heartbeat(&guard).await;
+    site.relay.refuse_connections(15);
+    site.relay.cut();
+    let loss = timeout(Duration::from_secs(5), guard.lost()).await;
+    assert!(loss.is_err(), "{loss:?}");
+}
+
+#[test(timed, multi_thread)]
+async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none() {
+    let site = site().await;
+    let guard = beating(&site.url_of(&[site.relay.address()]), "a", 3).await;
+    next_heartbeat(&guard).await;
+    let before = site.relay.accepted();
+    site.relay.swallow_connections(100);
+    site.relay.cut();
+    guard.lost().await;
+    let logins = site.relay.accepted() - before;
+    assert!(logins <= 3, "{logins}");
+}
+
+#[test(long, multi_thread)]
+async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
+    let site = site().await;
+    let pooler = StatementRelay::start(site.postgres().address()).await;
+    let (keeper, mut guards) = (
+        try_connect(&site.url_of(&[pooler.address()])).await.unwrap(),
+        Vec::new(),
+    );
+    for seconds in 6..12 {
+        let lease = Lease::renewed(Duration::from_secs(seconds));
+        guards.push(keeper.mutex(seconds.to_string()).lease(lease).lock().await.unwrap());
+    }
+    // The delay grows in steps, so that the keeper can open its connections.
+    for delay in [700, 1_100] {
+        pooler.delay_each_by(Duration::from_millis(delay));
+        let loss = timeout(Duration::from_secs(15), guards[0].lost()).await;
+        assert!(loss.is_err(), "{delay} ms: {loss:?}");
+    }
+}
+
+#[test(long, multi_thread)]
+async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply() {
+    let site = site().await;
+    let pooler = StatementRelay::start(site.postgres().address()).await;
+    let network = Relay::start(pooler.address());
+    let keeper = quiet(&site.url_of(&[network.address()])).await;
+    pooler.delay_each_by(Duration::from_millis(1_800));
+    let _first = lock(&keeper, "a").await;
+    pooler.delay_each_by(Duration::from_secs(3));
+    let _second = lock(&keeper, "b").await;
+    pooler.delay_each_by(Duration::ZERO);
+    network.jam_connections_with("add_v1");
+    let mutex = keeper.mutex("c").lease(Lease::renewed(HOUR));
+    let third = spawn(async move { mutex.lock().await });
+    sleep(Duration::from_secs(3)).await;
+    network.jam_connections_with("no request has this text");
+    drop(soon("the third lock", third).await.unwrap().unwrap());
+}
+
+#[test(long, multi_thread)]
+async fn an_open_latch_lets_its_waiter_pass_when_every_statement_exceeds_the_usual_limits() {
+    let site = site().await;
+    let pooler = StatementRelay::start(site.postgres().address()).await;
+    let keeper = try_connect(&site.url_of(&[pooler.address()])).await.unwrap();
+    let _guard = keeper.mutex("a").lock().await.unwrap();
+    pooler.delay_each_by(Duration::from_secs(4));
+    let end = timeout(Duration::from_secs(45), keeper.latch("l").wait()).await;
+    assert_eq!(end, Ok(Ok(LatchEnd::Open)));
 }

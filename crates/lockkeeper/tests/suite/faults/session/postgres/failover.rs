@@ -175,7 +175,7 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
 }
 
 #[test(long, multi_thread)]
-async fn the_heartbeats_of_many_sessions_leave_few_backends_waiting_for_the_standby() {
+async fn the_heartbeats_of_each_session_leave_one_backend_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let (keeper, mut guards) = (try_connect(&primary.url()).await.unwrap(), Vec::new());
     for seconds in 4..10 {
@@ -187,5 +187,6 @@ async fn the_heartbeats_of_many_sessions_leave_few_backends_waiting_for_the_stan
         guard.lost().await;
     }
     let waiting = primary.sql(&format!("SELECT pid {WAITING}")).await;
-    assert!(waiting.len() <= 3, "{waiting:?}");
+    // All other calls of the keeper share one more.
+    assert!(waiting.len() <= guards.len() + 1, "{waiting:?}");
 }
