@@ -30,7 +30,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Check each member of an ensemble", "doctor --url zookeeper://one,two,three/locks"),
     ("Print the source of each script for a review", "scripts list --json"),
     ("Load the scripts as an administrator", "scripts load --url redis://admin@cache --password-file pw"),
-    ("Create the schema as an administrator", "schema | psql shop"),
+    ("Create the schema as an administrator", "schema | psql -v ON_ERROR_STOP=1 shop"),
     ("Write a migration for URLs with ?lockkeeper-schema=locks", "schema locks > locks.sql"),
     ("Install the completions for fish", "completions fish > ~/.config/fish/completions/lockkeeper.fish"),
     ("Read the manual", "man | man -l -"),

@@ -205,6 +205,8 @@ fn a_common_mistake_gets_a_tip() {
         ("ls --url redis://host?prefx=a:", "did you mean prefix?"),
         ("ls --url redis://host?connect_limit=1s", "did you mean connect-limit?"),
         ("ls --url redis://host?colour=red", "the known ones are"),
+        ("ls --url postgres://host?colour=red", "sslkey, channel_binding\n"),
+        ("ls --url dbname=shop", "postgres://"),
     ] {
         let output = lockkeeper(&Vec::from_iter(line.split(' ')));
         let message = text(&output.stderr);

@@ -40,6 +40,15 @@ pub(crate) struct ServerUrl<'a> {
 impl<'a> ServerUrl<'a> {
     /// Splits a URL whose store has `own_parameters` beside the common ones.
     pub(crate) fn parse(url: &'a str, own_parameters: &[&'static str]) -> Result<Self, Error> {
+        Self::parse_shared(url, own_parameters, &[])
+    }
+
+    /// Like [`parse`](Self::parse), and also accepts the parameters of `other_clients`, which no error lists.
+    pub(crate) fn parse_shared(
+        url: &'a str,
+        own_parameters: &[&'static str],
+        other_clients: &[&'static str],
+    ) -> Result<Self, Error> {
         let scheme = scheme_of(url)?;
         let (_, rest) = url.trim().split_once("://").unwrap_or_default();
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
@@ -60,7 +69,7 @@ impl<'a> ServerUrl<'a> {
             scheme,
             authority,
             path,
-            parameters: UrlParameters::parse(query, own_parameters, is_query)?,
+            parameters: UrlParameters::parse(query, own_parameters, other_clients, is_query)?,
         })
     }
 
@@ -213,11 +222,17 @@ impl Login {
 pub(crate) struct UrlParameters(Vec<(&'static str, String)>);
 
 impl UrlParameters {
-    /// Rejects a name that is repeated, or neither common nor one of `own`.
+    /// Rejects a name that is repeated, or neither common nor one of `own` or `unlisted`.
     ///
     /// The error quotes an unknown name only if `may_quote` is set, and the name cannot be the rest of a password.
-    pub(crate) fn parse(query: &str, own: &[&'static str], may_quote: bool) -> Result<Self, Error> {
-        let known = [&COMMON_PARAMETERS, own].concat();
+    pub(crate) fn parse(
+        query: &str,
+        own: &[&'static str],
+        unlisted: &[&'static str],
+        may_quote: bool,
+    ) -> Result<Self, Error> {
+        let listed = [&COMMON_PARAMETERS, own].concat();
+        let known = [&listed, unlisted].concat();
         let mut parameters = Self(Vec::new());
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             if name == "protocol" {
@@ -236,7 +251,7 @@ impl UrlParameters {
                 let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
                 let advice = match nearest(&name, &known) {
                     Some(nearest) => format!("did you mean {nearest}?"),
-                    None => format!("the known ones are {}", known.join(", ")),
+                    None => format!("the known ones are {}", listed.join(", ")),
                 };
                 return Err(invalid(format!(
                     "unknown parameter{}; {advice}",
@@ -287,7 +302,9 @@ pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
     if scheme.len() <= 24 && starts_with_letter && scheme.bytes().all(is_allowed) {
         return Ok(scheme.to_ascii_lowercase());
     }
-    Err(invalid("not a URL; the form is redis://host:port"))
+    Err(invalid(
+        "not a URL; the form is redis://host:port, postgres://user@host/database, etcd://host or zookeeper://host",
+    ))
 }
 
 /// Returns the nodes in `quorum:URL URL URL`, or `None` for any other form.

@@ -131,7 +131,7 @@ pub enum Error {
     },
 
     /// The keeper's engine does not support this kind of object. No request was sent.
-    #[error("{} is not supported on this deployment: {because}", with_article(*kind))]
+    #[error("this {} is not supported on this deployment: {because}", kind.name())]
     Unsupported {
         /// The requested kind of object.
         kind: ObjectKind,

@@ -1,5 +1,9 @@
--- Creates or upgrades Lockkeeper's schema. The database's owner may then use it. Any other role needs:
+-- Creates or upgrades Lockkeeper's schema. The database's owner may then use it. To lock, any other role needs:
 -- {grants}
+-- Only to list and inspect locks, it needs:
+-- {reading_grants}
+-- Only to fence transactions, it needs:
+-- GRANT USAGE ON SCHEMA {quoted} TO app; GRANT EXECUTE ON FUNCTION {quoted}.fence TO app;
 DO $install$
 DECLARE
     old_path pg_catalog.text := pg_catalog.current_setting('search_path');

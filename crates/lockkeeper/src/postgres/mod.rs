@@ -1,17 +1,7 @@
 //! Lockkeeper's schema for PostgreSQL, and fencing inside your own transactions.
 //!
 //! [`FENCE`] makes a paused holder harmless without a column in your tables. It serves locks on every store and works
-//! with every driver, so this module needs no cargo feature. See the [guide](crate::guide::postgres#fencing).
-//!
-//! ```no_run
-//! # async fn sell(keeper: lockkeeper::Keeper, mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
-//! let guard = keeper.mutex("stock:42").lock().await?;
-//! let transaction = client.transaction().await?;
-//! transaction.execute(lockkeeper::postgres::FENCE, &[&"stock:42", &i64::from(guard.token())]).await?;
-//! transaction.execute("UPDATE stock SET left_over = left_over - 1 WHERE id = 42", &[]).await?;
-//! transaction.commit().await?;
-//! # Ok(()) }
-//! ```
+//! with every driver, so this module needs no cargo feature. The [guide](crate::guide::postgres#fencing) has an example.
 
 use crate::error::Error;
 
@@ -86,6 +76,7 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
     };
     Ok(include_str!("install.sql")
         .replace("{grants}", &grants(&quoted, "app"))
+        .replace("{reading_grants}", &reading_grants(&quoted, "app"))
         .replace("{owner_grants}", &grants(&quoted, "pg_database_owner"))
         .replace("{survey}", &survey(name))
         .replace("{version}", &migrations.len().to_string())
@@ -122,4 +113,9 @@ pub(crate) fn grants(schema: &str, role: &str) -> String {
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.session, {schema}.entry, {schema}.record, {schema}.counter \
          TO {role}; GRANT SELECT ON {schema}.holders TO {role};"
     )
+}
+
+/// The statements that let a role list and inspect locks.
+pub(crate) fn reading_grants(schema: &str, role: &str) -> String {
+    format!("GRANT USAGE ON SCHEMA {schema} TO {role}; GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {role};")
 }

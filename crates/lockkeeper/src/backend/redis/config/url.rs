@@ -76,7 +76,7 @@ impl Deployment {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
-        let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], true)?;
+        let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], true)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
         if let ConnectionAddr::TcpTls {
             tls_params: Some(_), ..

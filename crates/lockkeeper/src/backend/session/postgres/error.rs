@@ -6,13 +6,13 @@ use std::iter::successors;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tokio_postgres::error::DbError;
+use tokio_postgres::error::{DbError, SqlState};
 
 use super::config::PostgresConfig;
 use crate::connect::TlsSettings;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Refusal, TlsFault};
-use crate::postgres::grants;
+use crate::postgres::{grants, reading_grants};
 
 /// Converts the failure of a request to `server`, or of connecting to it.
 pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
@@ -48,6 +48,24 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     }
 }
 
+/// Like [`to_error`], for a request that needs only the right to read.
+pub(super) fn to_reading_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
+    let Some(denial) = error.as_db_error().filter(|error| lacks_grant(error)) else {
+        return to_error(config, server, error);
+    };
+    let (text, grants) = (
+        denial.message(),
+        reading_grants(&config.quoted_schema, &quoted_role(config)),
+    );
+    let detail = format!("{server}: {text}; to read the locks, this role needs: {grants}");
+    StepError::none(Cause::Refused(Refusal::Permission, detail))
+}
+
+/// Row level security has the same error code.
+fn lacks_grant(error: &DbError) -> bool {
+    *error.code() == SqlState::INSUFFICIENT_PRIVILEGE && error.routine() != Some("check_enable_rls")
+}
+
 /// A procedure commits several times, so an error proves that nothing happened only if it comes before the first.
 fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepError {
     let (code, text) = (error.code().code(), error.message());
@@ -69,18 +87,23 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
              Lockkeeper's cargo feature \"tls\"",
         )),
         "28000" => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
-        "42501" if error.routine() == Some("check_enable_rls") => none(refused(
+        _ if lacks_grant(error) => none(refused(Refusal::Permission, &rights_advice(config))),
+        "42501" => none(refused(
             Refusal::Permission,
             "a policy could hide a holder; disable row level security on Lockkeeper's tables",
         )),
         "LK003" => none(Cause::Refused(Refusal::Permission, format!("{server}: {text}"))),
         "LK004" => none(Cause::Refused(Refusal::Unsupported, format!("{server}: {text}"))),
-        "42501" => none(refused(Refusal::Permission, &rights_advice(config))),
         "3D000" => none(refused(
             Refusal::Other,
             "compare the path of the URL with that of the other clients",
         )),
-        "25006" => none(refused(Refusal::ReadOnly, PRIMARY_ADVICE)),
+        "25006" => none(refused(
+            Refusal::ReadOnly,
+            &format!(
+                "turn default_transaction_read_only off for this role; if the server is a standby, {PRIMARY_ADVICE}"
+            ),
+        )),
         "53300" => none(refused(
             Refusal::TooManyClients,
             "a keeper uses one to four connections; raise the limit, or use a pooler",
@@ -108,9 +131,13 @@ const REPAIR_ADVICE: &str = "if this persists, compare the schema with the SQL t
 pub(super) const PRIMARY_ADVICE: &str =
     "name the primary in the URL, or all servers, as in postgres://one,two/database";
 
+fn quoted_role(config: &PostgresConfig) -> String {
+    let user = config.session.options.login.user.as_deref();
+    format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""))
+}
+
 pub(crate) fn rights_advice(config: &PostgresConfig) -> String {
-    let (name, user) = (&config.schema, config.session.options.login.user.as_deref());
-    let role = format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""));
+    let (name, role) = (&config.schema, quoted_role(config));
     format!(
         "if the schema is missing or old, let an administrator run the SQL that `lockkeeper schema {name}` prints; this role \
          then needs: {}",

@@ -32,6 +32,8 @@ pub(super) struct PostgresFacts {
     pub(super) is_open_to_all: bool,
     /// The lock tables that have row security.
     pub(super) row_security: Vec<String>,
+    /// Whether a subscriber is not connected. One that lacks a table connects only to fail again.
+    pub(super) has_absent_subscriber: bool,
     /// The publications that include a lock table, or would once it exists.
     pub(super) publications: Vec<String>,
     /// The planner's estimate, which is -1 before the first vacuum.

@@ -55,6 +55,9 @@ SELECT json_build_object(
     'other_schemas', ARRAY(SELECT nspname FROM installed WHERE nspname <> $1 ORDER BY oid LIMIT 10),
     'is_open_to_all', EXISTS (SELECT FROM ours, aclexplode(nspacl) WHERE grantee = 0 AND privilege_type = 'CREATE'),
     'row_security', ARRAY(SELECT relname FROM lock_tables WHERE relrowsecurity ORDER BY 1),
+    'has_absent_subscriber', EXISTS (
+        SELECT FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database() AND NOT active
+    ),
     'publications', ARRAY(
         SELECT pubname::text FROM pg_publication p WHERE puballtables
             OR EXISTS (SELECT FROM pg_publication_rel JOIN lock_tables t ON t.oid = prrelid WHERE prpubid = p.oid)

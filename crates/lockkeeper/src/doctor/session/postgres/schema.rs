@@ -91,10 +91,15 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
 fn check_publications(facts: &PostgresFacts, out: &mut Findings) {
     for name in &facts.publications {
         if facts.schema_versions.is_some() {
+            let (severity, absence) = if facts.has_absent_subscriber {
+                (Warning, ", and a subscriber is not connected")
+            } else {
+                (Note, "")
+            };
             out.add(
-                Warning,
+                severity,
                 "publication",
-                &format!("the publication {name} includes Lockkeeper's tables"),
+                &format!("the publication {name} includes Lockkeeper's tables{absence}"),
             )
             .why("Subscribers receive every lock and heartbeat, and one that lacks the tables stops replicating.")
             .remedy("Run the output of `lockkeeper schema` on each subscriber, and lock only on the publisher.");

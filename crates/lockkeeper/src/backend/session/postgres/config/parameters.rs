@@ -141,9 +141,10 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
 pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
     let refused = REFUSED_PARAMETERS.map(|(name, ..)| name);
-    let url = ServerUrl::parse(
+    let url = ServerUrl::parse_shared(
         url,
-        &[&OWN_PARAMETERS[..], &libpq, &refused, &IGNORED_PARAMETERS].concat(),
+        &[&OWN_PARAMETERS[..], &libpq].concat(),
+        &[&refused[..], &IGNORED_PARAMETERS].concat(),
     )?;
     check_supported(&url.parameters).map(|()| url)
 }

@@ -1,7 +1,7 @@
 //! The doctor's findings about PostgreSQL.
 
 use lockkeeper::postgres::schema;
-use lockkeeper::{Diagnosis, Keeper, Verdict};
+use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, with_parameters};
 
 use super::{is_busy, quiet, site};
@@ -163,6 +163,24 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
     if !diagnoses[0].version.starts_with("PostgreSQL 14") {
         server.sql("ALTER PUBLICATION chosen SET TABLES IN SCHEMA locks").await;
         assert_found(&diagnose(&url, None).await, "publication", "chosen includes");
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn it_warns_of_a_published_schema_only_if_a_subscriber_is_away() {
+    let server = PostgresServer::builder().setting("wal_level", "logical").start().await;
+    server.sql(&schema("lockkeeper").unwrap()).await;
+    for (statement, expected) in [
+        ("CREATE PUBLICATION everything FOR ALL TABLES", Severity::Note),
+        (
+            "SELECT pg_create_logical_replication_slot('copy', 'pgoutput')",
+            Severity::Warning,
+        ),
+    ] {
+        server.sql(statement).await;
+        let findings = diagnose(&server.url(), None).await.remove(0).findings;
+        let finding = findings.iter().find(|finding| finding.id == "publication");
+        assert_eq!(finding.unwrap().severity, expected);
     }
 }
 

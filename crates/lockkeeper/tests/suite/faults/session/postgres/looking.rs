@@ -1,6 +1,7 @@
 //! Looking creates nothing, needs only the right to read, and never calls a held lock free.
 
 use lockkeeper::Refusal;
+use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
 
 use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look, look_at};
 use super::{assert_refused, lock};
@@ -62,7 +63,7 @@ async fn looking_works_in_a_read_only_database() {
         assert_eq!(look_at(&database.url(role)).await, HELD, "{role}");
     }
     let refused = database.keeper(OWNER).await.mutex("b").try_lock().await;
-    assert_refused(refused, Refusal::ReadOnly, "");
+    assert_refused(refused, Refusal::ReadOnly, "default_transaction_read_only");
 }
 
 #[test(stores = [SUPERUSER, OWNER], multi_thread)]
@@ -98,4 +99,28 @@ async fn a_policy_that_hides_the_holder_grants_nothing() {
     let _other_guard = lock(&other, "b").await;
     database.admin.sql(&hide).await;
     assert!(other.mutex("a").try_lock().await.is_err(), "two holders");
+}
+
+#[test(stores, multi_thread)]
+async fn the_advised_grants_let_a_role_look_and_fence_but_not_lock() {
+    let database = Database::start().await;
+    let _guard = lock(&database.keeper(OWNER).await, "a").await;
+    let script = schema(DEFAULT_SCHEMA)
+        .unwrap()
+        .replace("TO app", &format!("TO \"{TENANT}\""));
+    let grants_to = |purpose| {
+        &script
+            .lines()
+            .skip_while(|line| !line.contains(purpose))
+            .nth(1)
+            .unwrap()[3..]
+    };
+    for seen in look_at(&database.url(TENANT)).await {
+        assert_refused(seen, Refusal::Permission, grants_to("inspect"));
+    }
+    database.admin.sql(grants_to("fence")).await;
+    database.sql_as(TENANT, "SELECT lockkeeper.fence('a', 1)").await;
+    database.admin.sql(grants_to("inspect")).await;
+    assert_eq!(look_at(&database.url(TENANT)).await, HELD);
+    assert_refused(database.lock_as(TENANT, "b").await, Refusal::Permission, "INSERT");
 }
