@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Core;
 use super::outage::{FailureStreak, Patience};
 use crate::base::backoff::Backoff;
+use crate::base::clock::Moment;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::pace::ReplyPace;
@@ -15,11 +16,11 @@ use crate::error::Refusal;
 /// How often a request that arrived too late is retried without a pause. The first retry usually succeeds.
 const MAX_LATE_RETRIES: u32 = 3;
 
-/// A request is *overtaken* if it times out while the server answers others. After this many, a step without a lease
-/// gets the longest time limits, because the server may always need longer for it.
+/// A request is *overtaken* if it times out while the server answers others. After this many, a step that is not for a
+/// hold gets the longest time limits, because the server may always need longer for it.
 const OVERTAKEN_BEFORE_LONG_LIMITS: u32 = 2;
 
-/// After this many, such a step fails. Otherwise the answers to others would keep its caller waiting for ever.
+/// After this many, such a step fails unless it has a deadline. Otherwise its caller could wait for ever.
 const MAX_OVERTAKEN: u32 = 12;
 
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -45,24 +46,17 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let step = step().into();
         let is_acquire = matches!(step, Step::Acquire(_));
         let (requests, lease) = match &step {
-            Step::Acquire(step) => (
-                Some(Arc::clone(&step.requests)),
-                Some(Duration::from_millis(step.lease)),
-            ),
+            Step::Acquire(step) => (Some(Arc::clone(&step.requests)), Duration::from_millis(step.lease)),
             Step::Renew(steps) if steps.len() == 1 => (
                 Some(Arc::clone(&steps[0].requests)),
-                Some(Duration::from_millis(steps[0].longest)),
+                Duration::from_millis(steps[0].longest),
             ),
-            Step::Operate(step) => (None, step.action.lease()),
-            _ => (None, None),
-        };
-        let assumed_lease = if overtaken < OVERTAKEN_BEFORE_LONG_LIMITS {
-            DEFAULT_LEASE
-        } else {
-            Duration::MAX
+            _ if overtaken >= OVERTAKEN_BEFORE_LONG_LIMITS => (None, Duration::MAX),
+            Step::Operate(step) => (None, step.action.lease().unwrap_or(DEFAULT_LEASE)),
+            _ => (None, DEFAULT_LEASE),
         };
         let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
-        let limit = left.min(pace.limit(core.settings.response_limit, lease.unwrap_or(assumed_lease)));
+        let limit = left.min(pace.limit(core.settings.response_limit, lease));
         let result = core.send::<S>(lane, name, step, limit).await;
         pace.note(core.clock_now().since(sent));
         let mut error = match result {
@@ -72,7 +66,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let (now, answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
         if error.silence().is_some() {
             patience = patience.after_answer(answered);
-            overtaken += u32::from(lease.is_none() && answered > sent);
+            overtaken += u32::from(requests.is_none() && answered > sent);
         }
         let until = patience.end();
         let again = match error.cause {
@@ -90,15 +84,16 @@ pub(crate) async fn ask_until<S: TypedStep>(
                     .next(),
             ),
         };
+        let is_starved = overtaken >= MAX_OVERTAKEN && patience.deadline == Moment::MAX;
         // If the retry would come too late, fail now instead of sleeping first.
-        let is_last = !error.is_transient() || again >= until.min(patience.last_retry) || overtaken >= MAX_OVERTAKEN;
+        let is_last = !error.is_transient() || again >= until.min(patience.last_retry) || is_starved;
         // A server that refuses may be slow at that. Only a request that had its whole time shows that it fell silent.
-        // An answer to another request shows that the refusals have ended.
-        let was_cut_short =
-            is_last && error.silence().is_some() && answered <= sent && limit < core.settings.response_limit;
-        if was_cut_short && let Some(refusal @ Cause::Refused(..)) = failures.as_ref().map(|streak| &streak.error.cause)
+        let was_cut_short = is_last && error.silence().is_some() && limit < core.settings.response_limit;
+        if was_cut_short && let Some(cause @ Cause::Refused(refusal, _)) = failures.as_ref().map(|streak| &streak.error.cause)
+            // A server that has answered another request is ready again.
+            && (*refusal != Refusal::NotReady || answered <= sent)
         {
-            error.cause = refusal.clone();
+            error.cause = cause.clone();
         }
         let streak = FailureStreak::of(error, sent, answered).after(failures.take());
         if is_last {

@@ -103,7 +103,7 @@ impl Watch {
             let name = &self.target.name;
             let end = patience.after_answer(core.last_answer(&core.server_of(name))).end();
             match core.outage(name, Some(&error), self.started) {
-                None if end == self.deadline => self.timed_out(),
+                None if end == self.deadline && end < Moment::MAX => self.timed_out(),
                 outage => outage.unwrap_or(error).into_error("waiting", &self.target),
             }
         })

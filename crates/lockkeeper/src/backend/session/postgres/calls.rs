@@ -240,10 +240,10 @@ impl CallQueue {
         F: Future<Output = (Option<PooledConnection>, Result<T, StepError>)> + Send + 'static,
     {
         let (server, started) = (pooled.connection.server.clone(), pooled.connection.started);
-        let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit());
+        let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit(&pooled));
         let finish = move |(pooled, result): F::Output| {
             if result.is_ok() {
-                // A reply shows how long the server needs, so the next limit needs less room than after a timeout.
+                // The next statement gets twice this time, not four times, or a silent one would outlast its caller.
                 this.pace.note(sent.elapsed() / 2);
                 this.lane.inspect(|_| this.pool.search.progress.flush_succeeded());
                 this.pool.search.progress.note_reply(sent);
@@ -277,9 +277,11 @@ impl CallQueue {
         result
     }
 
-    fn time_limit(&self) -> Duration {
+    fn time_limit(&self, pooled: &PooledConnection) -> Duration {
         let limit = self.pool.search.config.session.options.response_limit;
-        let limit = self.pace.limit(limit, Duration::MAX);
+        // A new connection first checks the schema.
+        let statements = if pooled.schema.is_some() { 1 } else { 2 };
+        let limit = limit.max(self.pace.limit(Duration::ZERO, Duration::MAX) * statements);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => limit.min(session_timeout / 3),
             _ => limit,

@@ -129,7 +129,14 @@ impl ConnectionPool {
             loop {
                 sleep(session_timeout / STALLS_PER_TIMEOUT).await;
                 if lock(&self.state).is_connecting {
-                    let attempt = timeout(session_timeout / 2, Arc::clone(self).connect_beside());
+                    let limit = self
+                        .search
+                        .config
+                        .session
+                        .options
+                        .connect_limit
+                        .min(session_timeout / 2);
+                    let attempt = timeout(limit, Arc::clone(self).connect_beside());
                     drop(task::run_on(&Handle::current(), attempt).await);
                 }
             }

@@ -186,17 +186,21 @@ async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
     assert!(loss.is_err(), "{loss:?}");
 }
 
-#[test(timed, multi_thread)]
-async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none() {
+#[test(timed = [3_u64], long = [11_u64], multi_thread)]
+async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none(seconds: u64) {
     let site = site().await;
-    let guard = beating(&site.url_of(&[site.relay.address()]), "a", 3).await;
+    let keeper = Keeper::connect(&site.url_of(&[site.relay.address()])).await.unwrap();
+    let lease = Lease::fixed(Duration::from_secs(seconds));
+    let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
+    guard.extend(HOUR).await.unwrap();
     next_heartbeat(&guard).await;
     let before = site.relay.accepted();
     site.relay.swallow_connections(100);
     site.relay.cut();
     guard.lost().await;
     let logins = site.relay.accepted() - before;
-    assert!(logins <= 3, "{logins}");
+    // The pool and the heartbeat each start one about every two seconds.
+    assert!(logins as u64 <= seconds + 1, "{logins}");
 }
 
 #[test(long, multi_thread)]
@@ -212,10 +216,13 @@ async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
         guards.push(keeper.mutex(seconds.to_string()).lease(lease).lock().await.unwrap());
     }
     // The delay grows in steps, so that the keeper can open its connections.
-    for delay in [700, 1_100] {
+    for delay in [850, 1_100] {
         pooler.delay_each_by(Duration::from_millis(delay));
-        let loss = timeout(Duration::from_secs(15), guards[0].lost()).await;
-        assert!(loss.is_err(), "{delay} ms: {loss:?}");
+        sleep(Duration::from_secs(15)).await;
+        assert!(
+            guards.iter().all(|guard| !guard.remaining().is_zero()),
+            "{delay} ms: {guards:?}"
+        );
     }
 }
 
@@ -234,6 +241,7 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply() {
     let mutex = keeper.mutex("c").lease(Lease::renewed(HOUR));
     let third = spawn(async move { mutex.lock().await });
     sleep(Duration::from_secs(3)).await;
+    assert!(!third.is_finished(), "no connection was jammed");
     network.jam_connections_with("no request has this text");
     drop(soon("the third lock", third).await.unwrap().unwrap());
 }
@@ -247,4 +255,20 @@ async fn an_open_latch_lets_its_waiter_pass_when_every_statement_exceeds_the_usu
     pooler.delay_each_by(Duration::from_secs(4));
     let end = timeout(Duration::from_secs(45), keeper.latch("l").wait()).await;
     assert_eq!(end, Ok(Ok(LatchEnd::Open)));
+}
+
+#[test(long, multi_thread)]
+async fn the_first_call_on_a_new_connection_to_a_slow_server_does_not_time_out() {
+    let site = site().await;
+    let pooler = StatementRelay::start(site.postgres().address()).await;
+    let network = Relay::start(pooler.address());
+    let keeper = quiet(&site.url_of(&[network.address()])).await;
+    pooler.delay_each_by(Duration::from_millis(1_100));
+    let _first = lock(&keeper, "a").await;
+    pooler.delay_each_by(Duration::from_millis(1_300));
+    network.cut();
+    sleep(Duration::from_millis(300)).await;
+    let _second = lock(&keeper, "b").await;
+    // A write without a reply would have ended the generation.
+    assert_eq!(site.sql("SELECT generation FROM lockkeeper.session").await, ["0"]);
 }
