@@ -53,11 +53,14 @@ pub(super) fn to_reading_error(config: &PostgresConfig, server: &str, error: &to
     let Some(denial) = error.as_db_error().filter(|error| lacks_grant(error)) else {
         return to_error(config, server, error);
     };
-    let (text, grants) = (
+    // Each keeper reads when it connects, so its caller may also want to lock.
+    let (schema, role) = (&config.quoted_schema, quoted_role(config));
+    let detail = format!(
+        "{server}: {}; to list and inspect locks, this role needs: {} to lock, it needs instead: {}",
         denial.message(),
-        reading_grants(&config.quoted_schema, &quoted_role(config)),
+        reading_grants(schema, &role),
+        grants(schema, &role)
     );
-    let detail = format!("{server}: {text}; to read the locks, this role needs: {grants}");
     StepError::none(Cause::Refused(Refusal::Permission, detail))
 }
 
