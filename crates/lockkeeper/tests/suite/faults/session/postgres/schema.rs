@@ -42,7 +42,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
 
     site.postgres().sql(&schema(role).unwrap()).await;
     let message = try_start(&url).await.unwrap_err().to_string();
-    let grants = &message[message.find("GRANT").expect(&message)..=message.rfind(';').unwrap()];
+    let (_, grants) = message.split_once("to lock, it needs instead: ").expect(&message);
     site.sql(grants).await;
     let keeper = quiet(&url).await;
     let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
