@@ -56,7 +56,6 @@ pub(crate) enum Action {
 
 impl Action {
     /// Whether it only asks for the object's state. Each such call has an idempotency key of its own.
-    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
     pub(crate) const fn is_query(self) -> bool {
         matches!(
             self,
@@ -80,11 +79,10 @@ impl Action {
     /// Whether a retry would change the state again, so that the result must be stored.
     pub(crate) const fn is_change(self) -> bool {
         match self {
-            Self::Count | Self::AwaitLatch { .. } | Self::CountPermits => false,
             Self::RaiseToken { .. } => false,
             // A participant's seat already makes its steps idempotent.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
-            _ => true,
+            _ => !self.is_query(),
         }
     }
 }

@@ -172,7 +172,9 @@ fn every_test_reaches_the_runner() {
     for file in PROGRAMS.iter().flat_map(|program| sources(&root().join(program))) {
         for line in fs::read_to_string(&file).unwrap().lines().map(str::trim_start) {
             let advice = "use the kit's #[test], and #[cfg(all(test, repository))]";
-            let is_lost = line.starts_with("#[tokio::test") || line == "#[cfg(test)]";
+            let is_lost = ["#[tokio::test", "#[cfg(test)]", "#[cfg_attr(test,"]
+                .iter()
+                .any(|start| line.starts_with(start));
             assert!(!is_lost, "{}: {advice}", file.display());
         }
     }

@@ -125,17 +125,12 @@ impl ConnectionPool {
     ) -> Result<TakenConnection<'_>, StepError> {
         lock(&self.state).connect_after = Instant::now();
         self.skip_pause.notify_waiters();
+        let options = &self.search.config.session.options;
+        let limit = options.connect_limit.min(session_timeout / 2);
         let repeating = async {
             loop {
                 sleep(session_timeout / STALLS_PER_TIMEOUT).await;
                 if lock(&self.state).is_connecting {
-                    let limit = self
-                        .search
-                        .config
-                        .session
-                        .options
-                        .connect_limit
-                        .min(session_timeout / 2);
                     let attempt = timeout(limit, Arc::clone(self).connect_beside());
                     drop(task::run_on(&Handle::current(), attempt).await);
                 }

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, State
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-use super::{PATIENCE, assert_refused, beating, enqueue, lock, next_heartbeat, quiet, site, try_connect};
+use super::{PATIENCE, Site, assert_refused, beating, enqueue, lock, next_heartbeat, quiet, site, try_connect};
 use crate::fixture::{HOUR, soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,12 +17,18 @@ enum Link {
     Cut,
 }
 
-/// The delay is longer than the default response limit, and shorter than a tenth of the default lease.
-#[test(long = [Link::Kept, Link::Cut], multi_thread)]
-async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
+/// A server, a relay before it that can delay each statement, and the network that leads to that relay.
+async fn slow_site() -> (Site, StatementRelay, Relay) {
     let site = site().await;
     let pooler = StatementRelay::start(site.postgres().address()).await;
     let network = Relay::start(pooler.address());
+    (site, pooler, network)
+}
+
+/// The delay is longer than the default response limit, and shorter than a tenth of the default lease.
+#[test(long = [Link::Kept, Link::Cut], multi_thread)]
+async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
+    let (site, pooler, network) = slow_site().await;
     let keeper = Keeper::connect(&site.url_of(&[network.address()])).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     pooler.delay_each_by(Duration::from_millis(2_650));
@@ -205,12 +211,9 @@ async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none(seconds: u64)
 
 #[test(long, multi_thread)]
 async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
-    let site = site().await;
-    let pooler = StatementRelay::start(site.postgres().address()).await;
-    let (keeper, mut guards) = (
-        try_connect(&site.url_of(&[pooler.address()])).await.unwrap(),
-        Vec::new(),
-    );
+    let (site, pooler, network) = slow_site().await;
+    let keeper = try_connect(&site.url_of(&[network.address()])).await.unwrap();
+    let mut guards = Vec::new();
     for seconds in 6..12 {
         let lease = Lease::renewed(Duration::from_secs(seconds));
         guards.push(keeper.mutex(seconds.to_string()).lease(lease).lock().await.unwrap());
@@ -228,9 +231,7 @@ async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
 
 #[test(long, multi_thread)]
 async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply() {
-    let site = site().await;
-    let pooler = StatementRelay::start(site.postgres().address()).await;
-    let network = Relay::start(pooler.address());
+    let (site, pooler, network) = slow_site().await;
     let keeper = quiet(&site.url_of(&[network.address()])).await;
     pooler.delay_each_by(Duration::from_millis(1_800));
     let _first = lock(&keeper, "a").await;
@@ -248,9 +249,8 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply() {
 
 #[test(long, multi_thread)]
 async fn an_open_latch_lets_its_waiter_pass_when_every_statement_exceeds_the_usual_limits() {
-    let site = site().await;
-    let pooler = StatementRelay::start(site.postgres().address()).await;
-    let keeper = try_connect(&site.url_of(&[pooler.address()])).await.unwrap();
+    let (site, pooler, network) = slow_site().await;
+    let keeper = try_connect(&site.url_of(&[network.address()])).await.unwrap();
     let _guard = keeper.mutex("a").lock().await.unwrap();
     pooler.delay_each_by(Duration::from_secs(4));
     let end = timeout(Duration::from_secs(45), keeper.latch("l").wait()).await;
@@ -259,9 +259,7 @@ async fn an_open_latch_lets_its_waiter_pass_when_every_statement_exceeds_the_usu
 
 #[test(long, multi_thread)]
 async fn the_first_call_on_a_new_connection_to_a_slow_server_does_not_time_out() {
-    let site = site().await;
-    let pooler = StatementRelay::start(site.postgres().address()).await;
-    let network = Relay::start(pooler.address());
+    let (site, pooler, network) = slow_site().await;
     let keeper = quiet(&site.url_of(&[network.address()])).await;
     pooler.delay_each_by(Duration::from_millis(1_100));
     let _first = lock(&keeper, "a").await;

@@ -2,9 +2,8 @@
 //!
 //! It reads the name, applies all queued operations to a draft, and stores that by compare-and-set. So the callers of
 //! one process share their requests, and only processes compete.
-//!
-//! Each write also adds a *receipt*: an entry in the session, under a name of this keeper. After a lost reply, the
-//! receipt says whether the write took effect, whatever other clients have done to the record since.
+
+mod receipt;
 
 use std::iter::{from_fn, repeat};
 use std::mem::take;
@@ -14,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use self::receipt::{UnansweredWrite, new_receipt, receipt_name};
 use super::contender::ReplySender;
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
 use super::pool::SessionUse;
@@ -30,7 +30,7 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
-use crate::engine::{Action, BarrierAction, Cause, InFlightRequests, Operation, Outcome, StepError};
+use crate::engine::{Action, BarrierAction, InFlightRequests, Operation, Outcome, StepError};
 use crate::error::Effect;
 
 /// How often the task checks for callers that have gone, and retries a failed clean-up.
@@ -65,14 +65,6 @@ struct RecordWriter {
     next_check: Moment,
 }
 
-/// A write whose reply was lost, and what follows if it took effect.
-struct UnansweredWrite {
-    session: SessionUse,
-    receipt: Owner,
-    waiters: LocalWaiters,
-    outcomes: Vec<(Operation, DraftOutcome)>,
-}
-
 impl SessionEngine {
     pub(super) fn operate(&self, operation: Operation) -> SessionFuture<'static, Outcome> {
         let (name, kind) = (operation.target.name.clone(), operation.target.spec.kind);
@@ -86,16 +78,6 @@ impl SessionEngine {
         let (sender, reply) = oneshot::channel();
         drop(writer.send((operation, sender)));
         reply_of(reply)
-    }
-
-    /// Removes a receipt in the background, retrying for as long as its session lasts.
-    fn discard(&self, session: &SessionUse, receipt: &Entry) {
-        let (engine, session, receipt) = (self.shared(), session.clone(), [receipt.clone()]);
-        task::spawn(&self.runtime, async move {
-            while session.remove(&receipt).await.is_err() && engine.is_alive(&*session) {
-                sleep(CLEAN_UP_INTERVAL).await;
-            }
-        });
     }
 }
 
@@ -347,51 +329,6 @@ impl RecordWriter {
         self.results.insert(operation.idempotency_key.clone(), (result, caller));
     }
 
-    /// Finds out whether the unanswered write took effect. Nothing else is written before that.
-    async fn resolve(&mut self) -> Result<(), StepError> {
-        let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
-            return Ok(());
-        };
-        let mut is_applied = false;
-        if self.engine.is_alive(&**session) {
-            session.settle().await?;
-            let read = NameChange {
-                must_be_durable: true,
-                ..NameChange::of(&receipt_name(receipt))
-            };
-            if let Some(receipt) = session.commit_one(read).await?.entry_of(receipt) {
-                self.engine.discard(session, receipt);
-                is_applied = true;
-            } else {
-                // A missing receipt proves nothing if it ended with the session.
-                session.heartbeat().await?;
-            }
-        }
-        match self.unanswered.take() {
-            Some(write) if is_applied => {
-                self.waiters = write.waiters;
-                self.forget_callers();
-                for (operation, outcome) in write.outcomes {
-                    self.keep(&operation, outcome);
-                }
-            }
-            Some(write) if !self.engine.is_alive(&*write.session) => {
-                for (operation, outcome) in write.outcomes {
-                    match (operation.action, outcome) {
-                        // The write did not contain this operation.
-                        (_, Ok(None)) => {}
-                        (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Some(Outcome::ParticipantState(state)))) => {
-                            barrier::doubt_arrival(&mut self.waiters, &operation, state);
-                        }
-                        _ => self.keep(&operation, Err(StepError::possible(Cause::ResultLost))),
-                    }
-                }
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
         let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
@@ -410,13 +347,4 @@ impl RecordWriter {
         self.entries.retain(|owner, _| needed.contains(owner));
         record::purge(session, snapshot).await
     }
-}
-
-fn new_receipt(operation: &Operation) -> Owner {
-    let process = operation.idempotency_key.process();
-    Owner::from_text(&format!("{process}:{}", fastrand::u64(..)))
-}
-
-fn receipt_name(receipt: &Owner) -> Name {
-    Name::new(&format!("lockkeeper_result:{}", receipt.process())).expect("the name is short and has no braces")
 }
