@@ -155,6 +155,10 @@ pub type CleanCommandLine = (Vec<OsString>, Secret);
 /// no passwords.
 #[must_use]
 pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
+    // An option before the subcommand is a usage error, which must not depend on a password.
+    if words.get(1)?.to_string_lossy().starts_with(URL_OPTION) {
+        return None;
+    }
     let mut clean = Vec::with_capacity(words.len());
     let mut hidden = None;
     let mut words = words.iter();
@@ -231,5 +235,6 @@ mod tests {
         }
         assert_eq!(hide_passwords(&words("lockkeeper run --url redis://host n -- x")), None);
         assert_eq!(hide_passwords(&words("lockkeeper run --url")), None);
+        assert_eq!(hide_passwords(&words("lockkeeper --url redis://:pw@host ls")), None);
     }
 }

@@ -4,13 +4,13 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::any::AnyMutex;
 use super::election::Election;
-use super::guard::{Holds, check_held, until_lost};
+use super::guard::{Holds, release_after_work, until_lost};
 use super::hold_handle::HoldHandle;
 use super::job_lock::JobLock;
 use super::multi::{MultiLock, MultiLockGuard};
@@ -18,7 +18,6 @@ use super::mutex::{Mutex, MutexGuard};
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::semaphore::{Semaphore, SemaphorePermit};
 use crate::error::{Error, LossReason};
-use crate::service::wait_queue::GuardInner;
 
 /// Runs `work` in a new task, which also releases the hold.
 async fn carry_under<T, E, F>(inner: impl Holds, work: impl FnOnce(HoldHandle) -> F) -> Result<T, E>
@@ -52,10 +51,7 @@ fn spawn(inner: impl Holds, work: BoxFuture<'static, bool>) -> BoxFuture<'static
     let (caller, held) = oneshot::channel();
     let task = async move {
         let (failed, lost) = until_lost(&inner, |_| work).await;
-        let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
-        drop(inner);
-        let mut errors = join_all(releases).await.into_iter().flatten();
-        let held = check_held(lost, errors.find(Error::is_lost));
+        let held = release_after_work(inner, lost).await;
         if let Err(held) = caller.send(held)
             && (held.is_err() || failed == Some(true))
         {
@@ -72,15 +68,6 @@ fn spawn(inner: impl Holds, work: BoxFuture<'static, bool>) -> BoxFuture<'static
         // Without a result, the runtime has shut down and dropped the work.
         held.await.unwrap_or(Err(Error::Lost(LossReason::KeeperClosed)))
     })
-}
-
-/// Releases one part, and returns the error if there is one within the response limit.
-///
-/// A silent server must not withhold the result for a whole lease. The release continues in the background.
-async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
-    let core = Arc::clone(part.core());
-    let limit = core.clock_now().plus(core.settings.response_limit);
-    core.timeout_at(limit, part.unlock()).await?.err()
 }
 
 /// Defines a handle's method that calls `$acquire` and carries work under the guard.

@@ -87,9 +87,21 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
     })
 }
 
-/// Fails if the hold was lost during the work, or if its release found it gone.
-pub(super) fn check_held(lost: Option<LossReason>, release: Option<Error>) -> Result<(), Error> {
-    match (lost, release) {
+/// Releases one part, and returns the error if there is one within the response limit.
+///
+/// A silent server must not withhold the result for a whole lease. The release continues in the background.
+async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
+    let core = Arc::clone(part.core());
+    let limit = core.clock_now().plus(core.settings.response_limit);
+    core.timeout_at(limit, part.unlock()).await?.err()
+}
+
+/// Releases all parts. Fails if the hold was `lost` during the work, or if its release finds it gone.
+pub(super) async fn release_after_work(inner: impl Holds, lost: Option<LossReason>) -> Result<(), Error> {
+    let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
+    drop(inner);
+    let mut errors = join_all(releases).await.into_iter().flatten();
+    match (lost, errors.find(Error::is_lost)) {
         (Some(reason), _) | (None, Some(Error::Lost(reason))) => Err(Error::Lost(reason)),
         (None, _) => Ok(()),
     }
@@ -101,7 +113,7 @@ pub(super) async fn run_under<F: Future>(
     work: impl FnOnce(HoldHandle) -> F,
 ) -> Result<F::Output, Error> {
     let (value, lost) = until_lost(&inner, work).await;
-    check_held(lost, inner.release().await.err())?;
+    release_after_work(inner, lost).await?;
     value.ok_or(Error::GONE)
 }
 

@@ -185,6 +185,9 @@ impl Mutex {
     ///
     /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
     ///
+    /// If the server does not confirm the release within the response limit, the result is returned anyway, and the
+    /// release continues in the background.
+    ///
     /// # Errors
     /// - The errors of [`lock`](Self::lock). The work has not started in that case.
     /// - [`Error::Lost`] if the hold was lost before its release. Any part of the work, or all of it, may have taken

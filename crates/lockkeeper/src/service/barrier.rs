@@ -8,7 +8,7 @@ use tokio::sync::{SetOnce, watch};
 
 use super::Core;
 use super::flush::Unflushed;
-use super::operation::operate_until;
+use super::operation::{RETRY_WINDOW, operate_until};
 use super::outage::Patience;
 use super::traffic::RequestClass;
 use super::wait_queue::WaitQueue;
@@ -16,7 +16,7 @@ use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError};
-use crate::error::Error;
+use crate::error::{Effect, Error};
 
 /// How long a timed-out caller waits to learn whether its round opened at the last moment.
 const LEAVE_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -50,7 +50,7 @@ pub(crate) enum BarrierEvent {
 impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
-    /// If the caller `has_limit`, an unreachable server is retried for as long as the caller waits.
+    /// If the caller `has_limit`, an unreachable server is retried while the caller waits and a retry is safe.
     pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_limit: bool) -> Self {
         let WaitQueue { core, target, .. } = queue;
         let arrive = BarrierAction::Arrive {
@@ -192,12 +192,8 @@ impl BarrierHeartbeat {
         let mut operation = self.arrival.clone();
         loop {
             let (seen, sent) = (watch.signal_counts(), core.clock_now());
-            let patience = Patience::for_silence(core.settings.unreachable_after, sent);
-            let state = match operate_until(core, Lane::Background, operation.clone(), patience).await {
-                Ok(answer) => answer.reply.participant_state(),
-                Err(error) if error.is_transient() && self.has_limit => continue,
-                Err(error) => return Err(error.into_error("waiting", target)),
-            };
+            let state = self.ask(&operation).await;
+            let state = state.map_err(|error| error.into_error("waiting", target))?;
             let (progress, time_left) = match state {
                 ParticipantState::Opened(seat) => return Ok(seat),
                 ParticipantState::Broken | ParticipantState::Left => return Err(self.broken()),
@@ -228,6 +224,38 @@ impl BarrierHeartbeat {
                 }
                 paused = watch.pause(seen, Busy::until(time_left)) => paused?,
                 () = core.sleep_until(sent.plus(self.lease.renewal_period().min(expiry))) => {}
+            }
+        }
+    }
+
+    /// Sends an operation until the server answers it.
+    ///
+    /// An arrival that may have run is retried only while its seat is stored. Later it would count in a second round.
+    async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
+        let core = &self.core;
+        let window = match operation.action {
+            Action::Barrier(BarrierAction::Arrive { lease, .. }) => Duration::from_millis(lease) + RETRY_WINDOW,
+            _ => Duration::MAX,
+        };
+        let (started, mut in_doubt_since) = (core.clock_now(), None);
+        loop {
+            let sent = core.clock_now();
+            let deadline = in_doubt_since.unwrap_or(sent).plus(window);
+            let silent_since = if self.has_limit { sent } else { started };
+            let silence = Patience::for_silence(core.settings.unreachable_after, silent_since);
+            let patience = silence.at_most(deadline);
+            let mut error = match operate_until(core, Lane::Background, operation.clone(), patience).await {
+                Ok(answer) => return Ok(answer.reply.participant_state()),
+                Err(error) => error,
+            };
+            let mut is_last = !error.is_transient() || (!self.has_limit && silence.end() <= deadline);
+            if error.effect == Effect::Possible || in_doubt_since.is_some() {
+                in_doubt_since.get_or_insert(sent);
+                error.effect = Effect::Possible;
+                is_last |= deadline < Moment::MAX && patience.end().max(core.clock_now()) >= deadline;
+            }
+            if is_last {
+                return Err(error);
             }
         }
     }

@@ -14,6 +14,9 @@ use crate::base::name::Name;
 use crate::engine::{Action, Answer, IDEMPOTENCY_TTL, Lane, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
+/// How long a change is retried. A retry must arrive while the server still stores the result.
+pub(super) const RETRY_WINDOW: Duration = Duration::from_millis(IDEMPOTENCY_TTL / 2);
+
 /// Performs an operation, retrying through `unreachable_after` of an outage.
 ///
 /// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped,
@@ -26,9 +29,7 @@ pub(crate) async fn operate(
 ) -> Result<Outcome, Error> {
     core.check(target)?;
     let now = core.now();
-    // A retry must arrive while the server still stores the result.
-    let last_retry = now.plus(Duration::from_millis(IDEMPOTENCY_TTL / 2));
-    let patience = Patience::for_silence(core.settings.unreachable_after, now).at_most(last_retry);
+    let patience = Patience::for_silence(core.settings.unreachable_after, now).at_most(now.plus(RETRY_WINDOW));
     let operation = Operation::new(target, action, &core.owners.next());
     let answer = operate_in_turn(core, operation, patience).await;
     Ok(answer.map_err(|error| error.into_error(doing, target))?.reply)

@@ -40,8 +40,10 @@ pub(crate) async fn ask_until<S: TypedStep>(
     let (mut late_retries, mut overtaken) = (0, 0);
     let mut failures = None::<FailureStreak>;
     let own_pace = ReplyPace::new();
+    let mut first_sent = None;
     loop {
         let sent = core.clock_now();
+        let waited = sent.since(*first_sent.get_or_insert(sent));
         let left = patience.end().since(sent).max(Duration::from_millis(1));
         let step = step().into();
         let is_acquire = matches!(step, Step::Acquire(_));
@@ -51,9 +53,8 @@ pub(crate) async fn ask_until<S: TypedStep>(
                 Some(Arc::clone(&steps[0].requests)),
                 Duration::from_millis(steps[0].longest),
             ),
-            _ if overtaken >= OVERTAKEN_BEFORE_LONG_LIMITS => (None, Duration::MAX),
-            Step::Operate(step) => (None, step.action.lease().unwrap_or(DEFAULT_LEASE)),
-            _ => (None, DEFAULT_LEASE),
+            Step::Operate(step) => (None, pacing_lease(step.action.lease(), waited, overtaken)),
+            _ => (None, pacing_lease(None, waited, overtaken)),
         };
         let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
         let limit = left.min(pace.limit(core.settings.response_limit, lease));
@@ -72,7 +73,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let again = match error.cause {
             // An earlier error says more. Waiters make a new attempt, with a new owner id.
             Cause::Revoked => return Err(failures.unwrap_or(FailureStreak::of(error, sent, answered))),
-            Cause::Late if late_retries < MAX_LATE_RETRIES => {
+            Cause::Late if late_retries < MAX_LATE_RETRIES && now < patience.deadline => {
                 late_retries += 1;
                 continue;
             }
@@ -100,7 +101,21 @@ pub(crate) async fn ask_until<S: TypedStep>(
             return Err(streak);
         }
         tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
-        failures = Some(streak);
         core.sleep_until(again).await;
+        // The caller may have been paused for so long that the server would not recognise a retry.
+        if core.clock_now() >= patience.deadline {
+            return Err(streak);
+        }
+        failures = Some(streak);
+    }
+}
+
+/// The lease that bounds the time limits of a step that is not for a hold.
+fn pacing_lease(own: Option<Duration>, waited: Duration, overtaken: u32) -> Duration {
+    match own {
+        // One long limit could use up the rest of a participant's lease.
+        Some(lease) if waited < lease => lease,
+        _ if overtaken >= OVERTAKEN_BEFORE_LONG_LIMITS => Duration::MAX,
+        _ => own.unwrap_or(DEFAULT_LEASE),
     }
 }

@@ -1,9 +1,10 @@
 //! A server that needs longer than the response limit for each request, but less than a tenth of the lease.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, RedisModel, SessionModel, seed};
-use lockkeeper::{Error, HoldState, Keeper, Lease, Refusal};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, Refusal};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{locking, ms, secs, timed};
@@ -191,4 +192,85 @@ async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
     let _slow = link.on(Matcher::requests()).delay_replies(ms(1_500));
     let (end, took) = timed(keeper.latch("a").wait()).await;
     assert!(end.is_ok() && took < secs(5), "{end:?} after {took:?}");
+}
+
+#[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
+async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore) {
+    for outage in [20, 59, 61, 95, 200].map(secs) {
+        let (_seeded, network) = (seed(1), Network::new());
+        let [(cut_off, link), (other, _)] = keepers(&network, store);
+        let [once, twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).limit(secs(600)));
+        let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
+        let cutting = async {
+            sleep(secs(1)).await;
+            link.partition_for(outage);
+        };
+        let rounds = async { [twice.wait().await, twice.wait().await] };
+        let (rounds, own, ()) = tokio::join!(rounds, once.wait(), cutting);
+        assert!(rounds[1].is_err(), "{outage:?}: {rounds:?}");
+        match own {
+            Ok(own) => assert_eq!(own.round, rounds[0].as_ref().unwrap().round),
+            Err(error) => assert!(outage > secs(20) && error.effect() == Effect::Possible, "{error:?}"),
+        }
+    }
+}
+
+#[test(paused, model = [true, false])]
+async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_allows(has_limit: bool) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let builder = Keeper::builder().unreachable_after(secs(if has_limit { 10 } else { 600 }));
+    let link = network.link();
+    let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
+    let refusing = link.on(Matcher::any()).refuse_connections();
+    let barrier = keeper.barrier("a", 1);
+    let barrier = if has_limit { barrier.limit(secs(600)) } else { barrier };
+    let mut waiting = pin!(barrier.wait());
+    timeout(secs(300), &mut waiting).await.unwrap_err();
+    refusing.remove();
+    waiting.await.unwrap();
+}
+
+#[test(paused)]
+async fn a_paused_caller_does_not_repeat_a_change_that_the_server_has_forgotten() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
+    link.set_latency(Duration::ZERO);
+    let latch = keeper.latch("a");
+    assert!(latch.try_set_count(5).await.unwrap());
+    let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
+    let mut counting = pin!(latch.count_down());
+    // The request has just timed out, and its retry is due.
+    timeout(ms(2_001), &mut counting).await.unwrap_err();
+    sleep(secs(70)).await;
+    let result = counting.await;
+    assert_eq!(latch.count().await, Ok(4));
+    assert_eq!(result.unwrap_err().effect(), Effect::Possible);
+}
+
+#[test(paused)]
+async fn a_participant_retries_within_its_lease_while_other_calls_are_answered() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), (other, _)] = keepers(&network, SlowStore::Redis);
+    let [early, late] = [&keeper, &other].map(|keeper| keeper.barrier("a", 2).lease(secs(12)));
+    let arriving_late = async {
+        sleep(secs(3)).await;
+        let silent = link.on(Matcher::requests().named("a")).black_hole();
+        sleep(secs(6)).await;
+        silent.remove();
+        sleep(secs(6)).await;
+        late.wait().await
+    };
+    let rounds = tokio::join!(beside_quick_calls(&keeper, early.wait()), arriving_late);
+    assert!(matches!(rounds, (Ok(_), Ok(_))), "{rounds:?}");
+}
+
+#[test(paused, model = models())]
+async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), (other, _)] = keepers(&network, store);
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let (result, took) = timed(guard.run(async |_| link.partition_for(secs(6)))).await;
+    assert!(result.is_ok() && took < secs(3), "{result:?} after {took:?}");
+    // The release goes on in the background.
+    drop(other.mutex("a").wait(secs(15)).lock().await.unwrap());
 }

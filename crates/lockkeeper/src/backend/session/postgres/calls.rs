@@ -33,6 +33,35 @@ use crate::error::Refusal;
 /// How many requests of one queue may go on after their time limit.
 const MAX_OVERDUE: usize = 2;
 
+/// When the current statement of a request was sent. A new connection checks the schema before the call itself.
+#[derive(Clone)]
+struct StatementTimer(Arc<Mutex<Instant>>);
+
+impl StatementTimer {
+    fn new(started: Instant) -> Self {
+        Self(Arc::new(Mutex::new(started)))
+    }
+
+    fn started(&self) -> Instant {
+        *lock(&self.0)
+    }
+
+    fn restart(&self) {
+        *lock(&self.0) = Instant::now();
+    }
+
+    /// Waits for `request`, unless one of its statements takes longer than `limit`.
+    async fn limit<T>(&self, limit: Duration, mut request: impl Future<Output = T> + Unpin) -> Option<T> {
+        loop {
+            let left = limit.saturating_sub(self.started().elapsed());
+            let output = timeout(left, &mut request).await.ok();
+            if output.is_some() || self.started().elapsed() >= limit {
+                return output;
+            }
+        }
+    }
+}
+
 #[derive(Debug)]
 enum QueuedCall {
     Step(ProcedureCall, ReplySender<String>),
@@ -193,7 +222,7 @@ impl CallQueue {
                 Err(error) => callers.for_each(|caller| drop(caller.send(Err(error.clone())))),
             }
         } else if !group.readers.is_empty() {
-            let copying = |pooled: PooledConnection| async move {
+            let copying = |pooled: PooledConnection, _| async move {
                 let copy = copy_tables(&pooled.connection).await;
                 (copy.is_ok().then_some(pooled), copy.map(Arc::new))
             };
@@ -212,9 +241,12 @@ impl CallQueue {
         pool.search
             .round_trips
             .fetch_add(call.is_counted.into(), Ordering::Relaxed);
-        let calling = move |mut pooled: PooledConnection| async move {
+        let calling = move |mut pooled: PooledConnection, timer: StatementTimer| async move {
             let reply = match admit(&pooled.connection, &mut pooled.schema, call.purpose).await {
-                Ok(()) => call.run(&pooled.connection, lane).await,
+                Ok(()) => {
+                    timer.restart();
+                    call.run(&pooled.connection, lane).await
+                }
                 Err(error) => Err(StepError::none(error.cause)),
             };
             if is_heartbeat && reply.is_ok() {
@@ -234,17 +266,19 @@ impl CallQueue {
     async fn send<T: Send + 'static, F>(
         &self,
         pooled: PooledConnection,
-        request: impl FnOnce(PooledConnection) -> F,
+        request: impl FnOnce(PooledConnection, StatementTimer) -> F,
     ) -> Result<T, StepError>
     where
         F: Future<Output = (Option<PooledConnection>, Result<T, StepError>)> + Send + 'static,
     {
         let (server, started) = (pooled.connection.server.clone(), pooled.connection.started);
-        let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit(&pooled));
+        let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit());
+        let timer = StatementTimer::new(sent);
+        let last_statement = timer.clone();
         let finish = move |(pooled, result): F::Output| {
             if result.is_ok() {
                 // The next statement gets twice this time, not four times, or a silent one would outlast its caller.
-                this.pace.note(sent.elapsed() / 2);
+                this.pace.note(last_statement.started().elapsed() / 2);
                 this.lane.inspect(|_| this.pool.search.progress.flush_succeeded());
                 this.pool.search.progress.note_reply(sent);
             }
@@ -253,8 +287,8 @@ impl CallQueue {
             }
             result
         };
-        let mut request = request(pooled).map(finish).boxed();
-        let result = timeout(limit, &mut request).await.unwrap_or_else(|_| {
+        let mut request = request(pooled, timer.clone()).map(finish).boxed();
+        let result = timer.limit(limit, &mut request).await.unwrap_or_else(|| {
             if let Ok(permit) = Arc::clone(&self.overdue).try_acquire_owned() {
                 task::spawn(
                     &Handle::current(),
@@ -277,11 +311,9 @@ impl CallQueue {
         result
     }
 
-    fn time_limit(&self, pooled: &PooledConnection) -> Duration {
+    fn time_limit(&self) -> Duration {
         let limit = self.pool.search.config.session.options.response_limit;
-        // A new connection first checks the schema.
-        let statements = if pooled.schema.is_some() { 1 } else { 2 };
-        let limit = limit.max(self.pace.limit(Duration::ZERO, Duration::MAX) * statements);
+        let limit = self.pace.limit(limit, Duration::MAX);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => limit.min(session_timeout / 3),
             _ => limit,

@@ -113,6 +113,8 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         )),
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
         "55P03" => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
+        // `ON CONFLICT` covers only one of the two unique indexes, so simultaneous inserts can meet in the other.
+        "23505" if error.table() == Some("session") => possible(Cause::Unreachable(format!("{server}: {text}"))),
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
         // The next connection looks for the schema again.
         "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),

@@ -208,3 +208,19 @@ async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): 
         "55P03"
     );
 }
+
+/// Two inserts of one session can meet in its second unique index. A trigger stands in for that narrow race.
+#[test(stores, multi_thread)]
+async fn a_collision_of_two_inserts_of_one_session_is_retried() {
+    let site = site().await;
+    let _first = lock(&quiet(&site.url()).await, "a").await;
+    let collide_once = "CREATE SEQUENCE lockkeeper.inserts;
+        CREATE FUNCTION lockkeeper.collide() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF nextval('lockkeeper.inserts') = 1 THEN RAISE unique_violation USING TABLE = TG_TABLE_NAME; END IF;
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER collide BEFORE INSERT ON lockkeeper.session EXECUTE FUNCTION lockkeeper.collide()";
+    site.sql(collide_once).await;
+    let _second = lock(&try_connect(&site.url()).await.unwrap(), "b").await;
+    assert_eq!(site.sql("SELECT last_value > 1 FROM lockkeeper.inserts").await, ["t"]);
+}
