@@ -180,13 +180,10 @@ impl Mutex {
     /// Runs `work` under the lock, and cancels it if the lock is lost.
     ///
     /// The work receives a [`HoldHandle`] with the token and the remaining time. The lock is released only after the
-    /// work's future is dropped. A release that the server does not confirm is no error, because the client retries it
-    /// in the background.
+    /// work's future is dropped. A release that the server does not confirm within the response limit is no error,
+    /// because the client retries it in the background. A loss that only such a release finds is not reported.
     ///
     /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
-    ///
-    /// If the server does not confirm the release within the response limit, the result is returned anyway, and the
-    /// release continues in the background.
     ///
     /// # Errors
     /// - The errors of [`lock`](Self::lock). The work has not started in that case.

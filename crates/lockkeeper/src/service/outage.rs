@@ -145,6 +145,13 @@ impl ServerHealth {
         }
     }
 
+    /// The error of the requests since `started`, if none was answered and they failed with more than a timeout.
+    pub(super) fn failure_since(&self, started: Moment) -> Option<&StepError> {
+        let trouble = self.trouble.as_ref()?;
+        let is_current = self.answered <= started && trouble.until >= started;
+        (trouble.error.as_ref()).filter(|error| is_current && error.silence().is_none())
+    }
+
     /// The error of a call that began at `started` and gives up `now`. `None` if the server is not the cause.
     ///
     /// `own` is the error of the call's last request, if that failed.

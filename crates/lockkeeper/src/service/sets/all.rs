@@ -118,7 +118,9 @@ impl PartialSet<'_> {
                     Err(error) => refusals.push((index, error)),
                 }
             }
-            if let Some((index, error)) = refusals.iter().find(|(_, error)| !limit.outlasts(error)) {
+            // A busy member must not hide the failure of another.
+            let final_errors = refusals.iter().filter(|(_, error)| !limit.outlasts(error));
+            if let Some((index, error)) = final_errors.min_by_key(|(_, error)| error.is_contention()) {
                 if error.is_contention() {
                     self.holders_of_namesake(*index).await?;
                 }

@@ -79,13 +79,16 @@ impl<'a> TimeLimit<'a> {
     async fn try_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
         let started = queue.core.clock_now();
         let attempt = acquire_within(queue, request, Budget::Try);
-        match self.core.timeout_at(self.deadline, attempt).await {
-            Some(result) => result,
-            None => Err(match queue.core.outage(&queue.target.name, None, started) {
-                Some(error) => error.into_error("acquiring", &queue.target),
-                None => self.timed_out(queue),
-            }),
+        if let Some(result) = self.core.timeout_at(self.deadline, attempt).await {
+            return result;
         }
+        // The attempt was dropped together with its own errors.
+        let (core, name) = (&queue.core, &queue.target.name);
+        let health = core.health_of(name);
+        Err(match core.outage(name, health.failure_since(started), started) {
+            Some(error) => error.into_error("acquiring", &queue.target),
+            None => self.timed_out(queue),
+        })
     }
 
     /// Whether the call goes on after a failed attempt.
