@@ -103,10 +103,15 @@ impl Campaign<'_> {
         let is_over =
             self.arguments.once || ended.asked_to_end || matches!(ended.termination, Termination::NotStarted(_));
         if is_over {
-            AfterTerm::End(ended.exit())
-        } else {
-            AfterTerm::Term
+            return AfterTerm::End(ended.exit());
         }
+        if !ended.lost && !matches!(ended.termination, Termination::Exited(0)) {
+            print_error(format_args!(
+                "{}; campaigning again (with --once, lockkeeper exits instead)",
+                ended.termination
+            ));
+        }
+        AfterTerm::Term
     }
 
     fn request(&self) -> LockRequest {

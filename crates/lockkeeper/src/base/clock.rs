@@ -68,8 +68,8 @@ impl Moment {
 pub(crate) struct AtomicMoment(AtomicU64);
 
 impl AtomicMoment {
-    pub(crate) fn new(moment: Moment) -> Self {
-        Self(AtomicU64::new(moment.as_nanos()))
+    pub(crate) const fn new(moment: Moment) -> Self {
+        Self(AtomicU64::new(moment.0))
     }
 
     pub(crate) fn get(&self) -> Moment {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::lease::whole_milliseconds;
 
 /// A server that answers within a tenth of the lease must cost no hold. This leaves some room above that.
-const LIMITS_PER_LEASE: u32 = 8;
+pub(crate) const LIMITS_PER_LEASE: u32 = 8;
 
 /// An outage looks like a slow server too. Longer limits would delay the recovery from it, and each revocation.
 const MAX_LIMIT: Duration = Duration::from_secs(15);

@@ -164,6 +164,11 @@ impl ObjectSpec {
         }
     }
 
+    /// Whether its grants expire. If not, one can be undone only while the server stores its idempotency key.
+    pub(crate) fn is_leased(&self) -> bool {
+        self.kind != ObjectKind::CountingSemaphore
+    }
+
     /// Whether a process has one hold of it at most.
     pub(crate) fn has_one_hold(&self) -> bool {
         matches!(self.local_callers, LocalCallers::OneHold | LocalCallers::HandOff)

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
-use crate::base::clock::Moment;
+use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::lock;
 use crate::base::pace::ReplyPace;
 use crate::error::Effect;
@@ -26,6 +26,11 @@ pub(crate) struct InFlightRequests {
     touched: AtomicBool,
     /// The owner id is being released, so it must not be granted again.
     is_retired: AtomicBool,
+    /// The last moment at which the current acquire or operation may get a use-by time.
+    ///
+    /// Its time limit cannot ensure that, because tokio's timers stand still while the machine sleeps. Afterwards, the
+    /// server may have forgotten an earlier request, and would run the step again.
+    pub(crate) send_by: AtomicMoment,
     pub(crate) pace: ReplyPace,
 }
 
@@ -39,6 +44,7 @@ impl InFlightRequests {
             to_undo: AtomicBool::new(false),
             touched: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
+            send_by: AtomicMoment::new(Moment::MAX),
             pace: ReplyPace::new(),
         }
     }

@@ -334,7 +334,11 @@ impl Attempt {
             attempt: Arc::clone(self),
             // Any of the retries may have acquired the lock. Counting from the oldest is safe.
             since: self.step.requests.first_sent().unwrap_or(sent),
-            trusted: self.spec.terms.trusted().saturating_add(self.handoff_time),
+            trusted: if self.step.target.spec.is_leased() {
+                self.spec.terms.trusted().saturating_add(self.handoff_time)
+            } else {
+                Duration::MAX
+            },
             first_token,
             block,
             cooldown: None,

@@ -16,7 +16,7 @@ use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError};
-use crate::error::{Effect, Error};
+use crate::error::Error;
 
 /// How long a timed-out caller waits to learn whether its round opened at the last moment.
 const LEAVE_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -233,31 +233,16 @@ impl BarrierHeartbeat {
     /// An arrival that may have run is retried only while its seat is stored. Later it would count in a second round.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        let window = match operation.action {
-            Action::Barrier(BarrierAction::Arrive { lease, .. }) => Duration::from_millis(lease) + RETRY_WINDOW,
-            _ => Duration::MAX,
+        let mut patience = if self.has_limit {
+            Patience::until(Moment::MAX)
+        } else {
+            Patience::for_silence(core.settings.unreachable_after, core.clock_now())
         };
-        let (started, mut in_doubt_since) = (core.clock_now(), None);
-        loop {
-            let sent = core.clock_now();
-            let deadline = in_doubt_since.unwrap_or(sent).plus(window);
-            let silent_since = if self.has_limit { sent } else { started };
-            let silence = Patience::for_silence(core.settings.unreachable_after, silent_since);
-            let patience = silence.at_most(deadline);
-            let mut error = match operate_until(core, Lane::Background, operation.clone(), patience).await {
-                Ok(answer) => return Ok(answer.reply.participant_state()),
-                Err(error) => error,
-            };
-            let mut is_last = !error.is_transient() || (!self.has_limit && silence.end() <= deadline);
-            if error.effect == Effect::Possible || in_doubt_since.is_some() {
-                in_doubt_since.get_or_insert(sent);
-                error.effect = Effect::Possible;
-                is_last |= deadline < Moment::MAX && patience.end().max(core.clock_now()) >= deadline;
-            }
-            if is_last {
-                return Err(error);
-            }
+        if let Action::Barrier(BarrierAction::Arrive { lease, .. }) = operation.action {
+            patience.repeat_window = Duration::from_millis(lease) + RETRY_WINDOW;
         }
+        let answer = operate_until(core, Lane::Background, operation.clone(), patience).await?;
+        Ok(answer.reply.participant_state())
     }
 
     /// Leaves the barrier, and returns how the round ended if the server replies.

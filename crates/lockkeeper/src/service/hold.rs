@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
+use super::operation::RETRY_WINDOW;
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
 use crate::base::pace::ReplyPace;
@@ -185,6 +186,11 @@ impl Hold {
     pub(super) fn is_of_this_process(&self) -> bool {
         // The detector reports a fork only once, so each check uses a copy.
         !self.fork.clone().detected_fork()
+    }
+
+    /// Whether a release that is sent `now` still undoes the grant.
+    pub(super) fn can_be_undone(&self, now: Moment) -> bool {
+        self.target().spec.is_leased() || now.since(self.grant.since) < RETRY_WINDOW
     }
 
     pub(super) fn is_renewed(&self) -> bool {

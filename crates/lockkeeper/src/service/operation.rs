@@ -59,7 +59,7 @@ pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, patience: 
 pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, patience: Patience) -> OperationFuture<'_> {
     Box::pin(async move {
         let answer = ask_until(core, lane, &operation.target.name, patience, || operation.clone()).await;
-        answer.map_err(|failed| failed.error)
+        answer.map_err(|failed| failed.error_at(core.clock_now()))
     })
 }
 

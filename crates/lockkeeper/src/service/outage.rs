@@ -22,6 +22,8 @@ pub(crate) struct Patience {
     pub(super) deadline: Moment,
     /// No retry is sent after this, although a reply may still be awaited.
     pub(super) last_retry: Moment,
+    /// The call ends this long after its first request that may have run, before the server forgets that request.
+    pub(super) repeat_window: Duration,
 }
 
 impl Patience {
@@ -32,6 +34,7 @@ impl Patience {
             span,
             deadline: Moment::MAX,
             last_retry: Moment::MAX,
+            repeat_window: Duration::MAX,
         }
     }
 
@@ -49,6 +52,11 @@ impl Patience {
     pub(super) fn after_answer(mut self, answered: Moment) -> Self {
         self.since = self.since.max(answered);
         self
+    }
+
+    /// Whether only a silence can end the call. One that lasts [`until`](Self::until) the end of time is cancelled.
+    pub(super) fn depends_on_silence(&self) -> bool {
+        self.deadline == Moment::MAX && self.since < Moment::MAX
     }
 
     /// When the call gives up, unless the server answers before.
@@ -86,6 +94,15 @@ impl FailureStreak {
     /// Since when the server has been unavailable.
     pub(super) fn since(&self) -> Moment {
         self.busy_at.map_or(self.sent, |busy_at| busy_at.max(self.sent))
+    }
+
+    /// The error for a caller that gives up `now`. A timeout covers the whole streak instead of its last request.
+    pub(super) fn error_at(&self, now: Moment) -> StepError {
+        let mut error = self.error.clone();
+        if let Cause::NoReply(_, silence) = &mut error.cause {
+            *silence = now.since(self.since()).max(*silence);
+        }
+        error
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join;
 use tokio::sync::Notify;
 
 use super::hold::Hold;
@@ -21,6 +22,9 @@ const MAX_BATCH_SIZE: usize = 1_000;
 
 /// How early any hold may be renewed in order to join a batch. A long lease allows more; see [`batch_window`].
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
+
+/// How often broken connections may bring the renewals forward. A proxy may close every connection.
+const DISCONNECTION_PAUSE: Duration = Duration::from_secs(1);
 
 /// The engine's reply to a batch, with one result per hold.
 type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
@@ -68,7 +72,7 @@ impl Renewal {
 
     /// Whether the hold belongs on the schedule. A fixed lease is there only to be confirmed after a failover.
     fn tracks(&self, hold: &Hold) -> bool {
-        self.can_fail_over || hold.is_renewed()
+        hold.is_renewed() || (self.can_fail_over && hold.target().spec.is_leased())
     }
 
     /// Starts renewing a hold.
@@ -115,13 +119,38 @@ impl Renewal {
         let now = self.clock_now();
         self.last_failover.set(now);
         self.failovers.fetch_add(1, Ordering::AcqRel);
-        let mut holds = lock(&self.holds);
-        for hold in std::mem::take(&mut *holds).into_values() {
+        self.bring_forward(now, |hold| {
             // The loss of one session says nothing about the others.
             let session = hold.grant.session.as_ref();
-            if session.is_none_or(|(session, _)| session.time_left(now).is_zero()) {
+            let is_affected = session.is_none_or(|(session, _)| session.time_left(now).is_zero());
+            if is_affected {
                 hold.doubt();
-                hold.renewal_due.set(now);
+            }
+            is_affected
+        });
+    }
+
+    /// Renews early whenever a connection breaks, because the server may have restarted without its data.
+    ///
+    /// The holds do not become doubtful, since most connections break for harmless reasons.
+    async fn follow_disconnections(&self) {
+        let Some(disconnections) = self.engine.disconnections() else {
+            return;
+        };
+        loop {
+            disconnections.notified().await;
+            self.bring_forward(self.clock_now(), Hold::is_renewed);
+            self.wake.notify_one();
+            tokio::time::sleep(DISCONNECTION_PAUSE).await;
+        }
+    }
+
+    /// Makes the `chosen` holds due `now`.
+    fn bring_forward(&self, now: Moment, chosen: impl Fn(&Hold) -> bool) {
+        let mut holds = lock(&self.holds);
+        for hold in std::mem::take(&mut *holds).into_values() {
+            if chosen(&hold) {
+                hold.renewal_due.set(now.min(hold.renewal_due.get()));
             }
             holds.insert(key_of(&hold), hold);
         }
@@ -217,6 +246,10 @@ impl Renewal {
 
     /// Sends renewals as they become due. Runs until the executor shuts down.
     pub(crate) async fn drive(self: Arc<Self>) {
+        join(self.follow_disconnections(), self.follow_schedule()).await;
+    }
+
+    async fn follow_schedule(self: &Arc<Self>) {
         let mut failovers = self.engine.failovers();
         loop {
             if let Some(failovers) = &mut failovers

@@ -6,12 +6,11 @@ use std::time::Duration;
 use super::Core;
 use super::outage::{FailureStreak, Patience};
 use crate::base::backoff::Backoff;
-use crate::base::clock::Moment;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
-use crate::base::pace::ReplyPace;
-use crate::engine::{Answer, Cause, Lane, Step, TypedStep};
-use crate::error::Refusal;
+use crate::base::pace::{LIMITS_PER_LEASE, ReplyPace};
+use crate::engine::{Acquire, Answer, Cause, Lane, Operation, Step, TypedStep};
+use crate::error::{Effect, Refusal};
 
 /// How often a request that arrived too late is retried without a pause. The first retry usually succeeds.
 const MAX_LATE_RETRIES: u32 = 3;
@@ -22,6 +21,9 @@ const OVERTAKEN_BEFORE_LONG_LIMITS: u32 = 2;
 
 /// After this many, such a step fails unless it has a deadline. Otherwise its caller could wait for ever.
 const MAX_OVERTAKEN: u32 = 12;
+
+/// A request that is still pending this long after its time limit shows that the client was paused.
+const PAUSED_AFTER: Duration = Duration::from_secs(1);
 
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(5);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -40,7 +42,8 @@ pub(crate) async fn ask_until<S: TypedStep>(
     let (mut late_retries, mut overtaken) = (0, 0);
     let mut failures = None::<FailureStreak>;
     let own_pace = ReplyPace::new();
-    let mut first_sent = None;
+    let (mut first_sent, mut may_have_run) = (None, false);
+    let can_starve = patience.depends_on_silence();
     loop {
         let sent = core.clock_now();
         let waited = sent.since(*first_sent.get_or_insert(sent));
@@ -58,14 +61,27 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
         let limit = left.min(pace.limit(core.settings.response_limit, lease));
+        let overdue = sent.plus(limit).plus(PAUSED_AFTER);
+        if let Step::Acquire(Acquire { requests, .. }) | Step::Operate(Operation { requests, .. }) = &step {
+            requests.send_by.set(overdue);
+        }
         let result = core.send::<S>(lane, name, step, limit).await;
         pace.note(core.clock_now().since(sent));
         let mut error = match result {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
-        let (now, answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
+        may_have_run |= error.effect == Effect::Possible;
+        if may_have_run {
+            error.effect = Effect::Possible;
+            patience = patience.at_most(sent.plus(patience.repeat_window));
+        }
+        let (now, mut answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
         if error.silence().is_some() {
+            // A paused client has not read its replies, so it knows of no silence.
+            if now > overdue {
+                answered = now;
+            }
             patience = patience.after_answer(answered);
             overtaken += u32::from(requests.is_none() && answered > sent);
         }
@@ -85,7 +101,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
                     .next(),
             ),
         };
-        let is_starved = overtaken >= MAX_OVERTAKEN && patience.deadline == Moment::MAX;
+        let is_starved = overtaken >= MAX_OVERTAKEN && can_starve;
         // If the retry would come too late, fail now instead of sleeping first.
         let is_last = !error.is_transient() || again >= until.min(patience.last_retry) || is_starved;
         // A server that refuses may be slow at that. Only a request that had its whole time shows that it fell silent.
@@ -113,9 +129,12 @@ pub(crate) async fn ask_until<S: TypedStep>(
 /// The lease that bounds the time limits of a step that is not for a hold.
 fn pacing_lease(own: Option<Duration>, waited: Duration, overtaken: u32) -> Duration {
     match own {
-        // One long limit could use up the rest of a participant's lease.
-        Some(lease) if waited < lease => lease,
-        _ if overtaken >= OVERTAKEN_BEFORE_LONG_LIMITS => Duration::MAX,
-        _ => own.unwrap_or(DEFAULT_LEASE),
+        _ if overtaken < OVERTAKEN_BEFORE_LONG_LIMITS => own.unwrap_or(DEFAULT_LEASE),
+        Some(lease) if waited < lease => {
+            // A participant's heartbeat begins after a third of its lease. One request may use half of what is left.
+            let longest_limit = (lease * 2 / 3).saturating_sub(waited) / 2;
+            lease.max(longest_limit * LIMITS_PER_LEASE)
+        }
+        _ => Duration::MAX,
     }
 }

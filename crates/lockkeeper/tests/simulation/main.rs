@@ -8,6 +8,7 @@ mod candidacies;
 mod fixture;
 mod jobs;
 mod network;
+mod pauses;
 mod quorum;
 mod redis;
 mod session;

@@ -12,19 +12,19 @@ use crate::fixture::{locking, ms, secs, timed};
 const DELAY: Duration = ms(2_650);
 
 #[derive(Clone, Copy, Debug)]
-enum SlowStore {
+pub(crate) enum SlowStore {
     Redis,
     Quorum,
     Session(Flavour),
 }
 
-fn models() -> impl Iterator<Item = SlowStore> {
+pub(crate) fn models() -> impl Iterator<Item = SlowStore> {
     [SlowStore::Redis, SlowStore::Quorum]
         .into_iter()
         .chain(Flavour::ALL.map(SlowStore::Session))
 }
 
-fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2] {
+pub(crate) fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2] {
     let links = [network.link(), network.link()];
     let model = match store {
         SlowStore::Redis => RedisModel::new(network),
@@ -151,8 +151,8 @@ async fn a_participant_whose_requests_always_take_longer_than_their_limit_passes
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), _] = keepers(&network, store);
     let _slow = link.on(Matcher::requests().named("slow")).delay_replies(secs(4));
-    let round = beside_quick_calls(&keeper, keeper.barrier("slow", 1).wait()).await;
-    assert!(round.is_ok(), "{round:?}");
+    let (round, took) = beside_quick_calls(&keeper, timed(keeper.barrier("slow", 1).wait())).await;
+    assert!(round.is_ok() && took < secs(11), "{round:?} after {took:?}");
 }
 
 #[test(paused)]
@@ -231,23 +231,6 @@ async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_al
 }
 
 #[test(paused)]
-async fn a_paused_caller_does_not_repeat_a_change_that_the_server_has_forgotten() {
-    let (_seeded, network) = (seed(1), Network::new());
-    let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
-    link.set_latency(Duration::ZERO);
-    let latch = keeper.latch("a");
-    assert!(latch.try_set_count(5).await.unwrap());
-    let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
-    let mut counting = pin!(latch.count_down());
-    // The request has just timed out, and its retry is due.
-    timeout(ms(2_001), &mut counting).await.unwrap_err();
-    sleep(secs(70)).await;
-    let result = counting.await;
-    assert_eq!(latch.count().await, Ok(4));
-    assert_eq!(result.unwrap_err().effect(), Effect::Possible);
-}
-
-#[test(paused)]
 async fn a_participant_retries_within_its_lease_while_other_calls_are_answered() {
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), (other, _)] = keepers(&network, SlowStore::Redis);
@@ -273,4 +256,42 @@ async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
     assert!(result.is_ok() && took < secs(3), "{result:?} after {took:?}");
     // The release goes on in the background.
     drop(other.mutex("a").wait(secs(15)).lock().await.unwrap());
+}
+
+#[test(paused)]
+async fn an_arrival_with_a_long_lease_ends_after_twelve_timeouts() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
+    let _silent = link.on(Matcher::requests().named("a")).black_hole();
+    let result = beside_quick_calls(&keeper, keeper.barrier("a", 2).lease(secs(3_600)).wait()).await;
+    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+}
+
+#[test(paused)]
+async fn the_window_of_an_arrival_begins_with_the_first_request_that_may_have_run() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let (link, builder) = (network.link(), Keeper::builder().unreachable_after(secs(600)));
+    let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
+    let refusing = link.on(Matcher::any()).refuse_connections();
+    let barrier = keeper.barrier("a", 1);
+    let mut waiting = pin!(barrier.wait());
+    timeout(secs(55), &mut waiting).await.unwrap_err();
+    refusing.remove();
+    let lost = link.on(Matcher::requests().named("a")).lose_replies();
+    timeout(secs(20), &mut waiting).await.unwrap_err();
+    lost.remove();
+    waiting.await.unwrap();
+}
+
+#[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
+async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    let _guard = keeper.mutex("first").lock().await.unwrap();
+    let _silent = link.on(Matcher::requests()).black_hole();
+    let (mutex, latch) = (keeper.mutex("a"), keeper.latch("b"));
+    let (locked, counted) = tokio::join!(mutex.lock(), latch.count());
+    for error in [locked.unwrap_err(), counted.unwrap_err()] {
+        assert!(error.to_string().contains("timed out after 10"), "{error}");
+    }
 }

@@ -43,11 +43,12 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
 fn the_command_runs_again_at_the_next_term() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
-    let terms = folder.path().join("terms");
+    let [terms, messages] = ["terms", "messages"].map(|name| folder.path().join(name));
     let script = format!("echo $LOCKKEEPER_TOKEN >> {}; exit 3", terms.display());
     let mut program = Program(
         lockkeeper(&server)
             .args(["elect", "jobs", "--", "sh", "-c", &script])
+            .stderr(std::fs::File::create(&messages).unwrap())
             .spawn()
             .unwrap(),
     );
@@ -59,6 +60,8 @@ fn the_command_runs_again_at_the_next_term() {
             .collect::<Vec<_>>()
     };
     until("three terms", || lines().len() >= 3);
+    let messages = std::fs::read_to_string(messages).unwrap();
+    assert!(messages.contains("code 3") && messages.contains("--once"), "{messages}");
     let pid = nix::unistd::Pid::from_raw(i32::try_from(program.0.id()).unwrap());
     nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
     let mut status = None;

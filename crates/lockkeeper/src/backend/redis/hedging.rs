@@ -141,6 +141,10 @@ impl<'a> HedgedStep<'a> {
                 _ => *released = Released::Unclear,
             }
         }
+        if outstanding.load(Ordering::Relaxed) > 1 {
+            // The refusal of one request says nothing about the others.
+            result = result.map_err(|error| StepError::possible(error.cause));
+        }
         Some(result)
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::config::RedisConfig;
 use super::endpoint::Endpoint;
@@ -22,6 +22,8 @@ pub(super) struct Server {
     pub(super) uptime: Uptime,
     pub(super) sharding: ShardingState,
     pub(super) connect_pace: ReplyPace,
+    /// Notified when a connection for requests breaks. The masters of a cluster share it.
+    pub(super) disconnections: Arc<Notify>,
     locator: Locator,
     round_trips: AtomicU64,
     /// Counts the errors that showed the server to be a replica.
@@ -46,6 +48,7 @@ impl Server {
             uptime: Uptime::default(),
             sharding: ShardingState::default(),
             connect_pace: ReplyPace::new(),
+            disconnections: Arc::default(),
             locator,
             round_trips: AtomicU64::new(0),
             demotions: AtomicU64::new(0),

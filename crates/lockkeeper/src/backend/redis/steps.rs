@@ -13,7 +13,9 @@ use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::ScriptCall;
 use crate::base::clock::Moment;
-use crate::engine::{Acquire, Acquired, Answer, Busy, Cause, Operation, Release, Released, Reply, StepError, Target};
+use crate::engine::{
+    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, Release, Released, Reply, StepError, Target,
+};
 
 impl Window {
     /// The window of a request whose caller stops waiting at `until`.
@@ -27,8 +29,17 @@ impl Window {
     }
 }
 
+/// Returns the current time, unless it is [too late](InFlightRequests::send_by) for another request.
+fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<Moment, StepError> {
+    let now = connection.server.now();
+    if now > requests.send_by.get() {
+        return Err(StepError::none(Cause::Late));
+    }
+    Ok(now)
+}
+
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
-    let sent = connection.server.now();
+    let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let call = calls_of(step.target.spec).acquire(step, window)?;
     let request = step.requests.acquiring(sent, window.use_by)?;
@@ -121,7 +132,7 @@ pub(super) async fn force_release(connection: &Connection, target: &Target) -> R
 }
 
 pub(super) async fn operate(connection: &Connection, step: &Operation, until: Instant) -> Result<Answer, StepError> {
-    let sent = connection.server.now();
+    let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let calls = calls_of(step.target.spec);
     let call = calls.operate(step, window)?;

@@ -7,6 +7,8 @@ use super::pool::SessionSlot;
 use super::store::Session;
 use super::sweep::FIRST_SWEEP_DELAY;
 use crate::base::backoff::Backoff;
+use crate::base::clock::Moment;
+use crate::engine::SessionProof;
 
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
@@ -29,7 +31,7 @@ impl SessionEngine {
             () = self.retire_when_idle(slot, session) => {}
             () = self.keep_alive(session) => {
                 self.retire_if(slot, || true);
-                tracing::warn!("session lost");
+                tracing::warn!(server = %self.config.servers(), detail = %why_lost(session.proof(), self.now()), "session lost");
                 self.lost_sessions.send_modify(|count| *count += 1);
                 self.session_lost.notify_waiters();
             }
@@ -90,5 +92,31 @@ impl SessionEngine {
                 }
             }
         }
+    }
+}
+
+fn why_lost(proof: &SessionProof, now: Moment) -> String {
+    match proof.heartbeats.failure(now) {
+        _ if proof.is_gone() => "the server has ended it".to_owned(),
+        Some(error) => error.into_nameless_error("renewing").to_string(),
+        None => "this process sent no heartbeat in time, so it was probably paused".to_owned(),
+    }
+}
+
+#[cfg(all(test, repository))]
+mod tests {
+    use super::*;
+    use crate::base::lease::DEFAULT_LEASE;
+    use crate::engine::StepError;
+
+    #[test]
+    fn a_lost_session_says_why() {
+        let proof = SessionProof::new(DEFAULT_LEASE, Moment::ZERO);
+        assert!(why_lost(&proof, Moment::MAX).contains("paused"));
+        proof.heartbeats.sending(Moment::ZERO);
+        proof.heartbeats.failed(&StepError::not_sent("connection refused"));
+        assert!(why_lost(&proof, Moment::MAX).contains("connection refused"));
+        proof.mark_gone();
+        assert!(why_lost(&proof, Moment::MAX).contains("ended it"));
     }
 }

@@ -10,6 +10,10 @@ use crate::engine::{Cause, Holder, ObjectSpec, READER, StepError, all_specs};
 /// A name with more entries is not read again and again. A keeper lists it once, and then follows its changes.
 pub(crate) const SHORT_QUEUE: usize = 16;
 
+/// An inspection on etcd reports the time left for this many entries, because each lease costs a request.
+#[cfg(any(feature = "etcd", all(repository, feature = "__simulation")))]
+pub(crate) const MAX_TIMED_ENTRIES: usize = 16;
+
 /// The state of one name: a queue of entries that belong to sessions, and a record that belongs to none.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {

@@ -19,8 +19,8 @@ use crate::service::waiting::Polling;
 ///
 /// **It is not crash safe.** Permits have no lease and no owner. If a process dies before releasing its permits, they
 /// are gone until you [add](Self::add_permits) them again. Releasing twice creates extra permits. Lockkeeper only
-/// undoes an acquisition that fails or is cancelled midway. Prefer [`Semaphore`](crate::Semaphore), whose permits are
-/// leased, unless you need to share an `RSemaphore`.
+/// undoes an acquisition that fails or is cancelled midway, if it reaches the server within a minute. Prefer
+/// [`Semaphore`](crate::Semaphore), whose permits are leased, unless you need to share an `RSemaphore`.
 ///
 /// The waiters of one process form a queue, but [`try_acquire`](Self::try_acquire) and other processes can overtake
 /// and starve them. A lost message delays a waiter by about 30 seconds, or by a second while the subscription is
@@ -66,8 +66,7 @@ impl Keeper {
         CountingSemaphore {
             queue: QueueRef::new(self, &COUNTING_SEMAPHORE, name.as_ref()),
             options: Options {
-                // A grant can be undone only while the server keeps its idempotency key, so the caller must pick it up
-                // within that time.
+                // The permits never expire. This only sets how long the client tries to undo a grant.
                 lease: Some(Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL))),
                 ..Options::default()
             },
@@ -95,7 +94,8 @@ impl CountingSemaphore {
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). A request that may have
+    ///   taken the permits also ends the call after 30 seconds without a reply, because the server forgets it soon after.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] for the name or the number, before any request is sent.

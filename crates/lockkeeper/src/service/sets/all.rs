@@ -124,7 +124,10 @@ impl PartialSet<'_> {
                 if error.is_contention() {
                     self.holders_of_namesake(*index).await?;
                 }
-                return Err(error.clone());
+                return Err(match error {
+                    Error::Busy { .. } if limit.budget != Budget::Try => limit.timed_out(&self.members[*index].queue),
+                    _ => error.clone(),
+                });
             } else if let Some((first, _)) = refusals.first() {
                 return Ok(Some(*first));
             }

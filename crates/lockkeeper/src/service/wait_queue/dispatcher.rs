@@ -74,7 +74,7 @@ impl Dispatcher {
                 DispatcherStep::Stop(None) => return,
                 DispatcherStep::Stop(Some(entry)) => return Revocation::of_attempt(&queue, &entry).in_order().start(),
                 DispatcherStep::TakeBack(waiter) => {
-                    if let Some(guard) = waiter.take_back() {
+                    if let Some(guard) = waiter.take_back(now) {
                         tracing::debug!(name = %queue.target.name, "taking back a guard that was not picked up");
                         drop(guard);
                     }

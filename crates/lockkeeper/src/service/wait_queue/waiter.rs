@@ -85,9 +85,9 @@ impl LocalWaiter {
     }
 
     /// Takes back a guard that the caller did not pick up. The caller starts over when it is polled again.
-    pub(super) fn take_back(&self) -> Option<Arc<GuardInner>> {
-        let is_granted = matches!(*lock(&self.slot), ResultSlot::Ready(Ok(_)));
-        if is_granted { self.take()?.ok() } else { None }
+    pub(super) fn take_back(&self, now: Moment) -> Option<Arc<GuardInner>> {
+        let is_revocable = matches!(&*lock(&self.slot), ResultSlot::Ready(Ok(guard)) if guard.hold.can_be_undone(now));
+        if is_revocable { self.take()?.ok() } else { None }
     }
 
     /// Whether the caller has taken its result or left without one.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::history::{LATEST, NameHistory, StoredEntry, Versioned};
 use super::server::ServerState;
 use super::write::writes;
-use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, excerpt};
+use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, Role, SHORT_QUEUE, Snapshot, excerpt};
 use crate::backend::session::store::NameChange;
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page};
@@ -94,19 +94,20 @@ impl ServerState {
     }
 
     pub(super) fn inspect(&self, name: &Name) -> Snapshot {
-        let describe = |stored: &Versioned<StoredEntry>| {
+        let describe = |(index, stored): (usize, &Versioned<StoredEntry>)| {
             let mut entry = self.describe(&stored.value);
             entry.session = stored.session.map(|session| format!("session {session}"));
             // ZooKeeper does not tell when a session expires.
             if let Some(session) = stored.session.and_then(|session| self.sessions.get(&session))
                 && !self.freedoms.proves_previous_heartbeat
+                && (index < MAX_TIMED_ENTRIES || !self.freedoms.has_leases)
             {
                 entry.time_left = Some(self.freedoms.granted(session.expires.saturating_sub(self.now)));
             }
             entry
         };
         self.snapshot(name, self.revision, |history| {
-            history.entries_at(LATEST).map(describe).collect()
+            history.entries_at(LATEST).enumerate().map(describe).collect()
         })
     }
 

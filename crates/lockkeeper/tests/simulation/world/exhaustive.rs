@@ -6,7 +6,7 @@ use lockkeeper::simulation::Fault;
 
 use super::plan::{CLOCK_STEPS, LATE_REQUEST, Mishap, PARTITION, Plan, SLOW_REPLY};
 use super::scenario::{LEASE, Object, Scenario, Store, ms};
-use super::soak::{Extent, first_seed, survive};
+use super::soak::{Extent, survive};
 use super::turn::{End, Turn, Wait};
 
 /// Each caller acquires three times, with a mix of unlocks, drops and a cancelled wait.
@@ -92,7 +92,7 @@ fn clock_step(call: usize) -> Mishap {
 
 /// Runs the plans for the number of calls that the scenario makes without a fault.
 fn survives<P: Iterator<Item = Plan>>(extent: Extent, scenario: &Scenario, plans: impl FnOnce(usize) -> P) {
-    let seed = first_seed();
+    let seed = lockkeeper_testkit::first_seed();
     let calls = survive(seed, || scenario.clone()).calls;
     assert!(calls > 10, "the scenario has only {calls} calls");
     for plan in extent.of(seed, plans(calls)) {

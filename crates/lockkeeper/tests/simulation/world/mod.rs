@@ -38,7 +38,7 @@ use lockkeeper::Error;
 use self::guard::Guard;
 use self::run::{run, run_with};
 use self::scenario::{Object, Scenario, Store};
-use self::soak::{Extent, first_seed, soak, survive};
+use self::soak::{Extent, soak, survive};
 use self::turn::Turn;
 
 fn subjects() -> impl Iterator<Item = (Store, Object)> {
@@ -60,7 +60,7 @@ fn survives_many_random_faults((store, object): (Store, Object)) {
 
 #[test(model = Store::ALL.map(|store| (store, Extent::Sample)), long = Store::ALL.map(|store| (store, Extent::Whole)))]
 fn a_seed_replays_a_run_exactly((store, extent): (Store, Extent)) {
-    let seed = first_seed();
+    let seed = lockkeeper_testkit::first_seed();
     for (_, object) in extent.of(seed, subjects().filter(|subject| subject.0 == store)) {
         let trace = move || run(seed, true, || Scenario::random(store, object)).trace;
         // Another thread has other addresses, and its own state of every random generator.

@@ -2,18 +2,10 @@
 
 use std::time::Duration;
 
+use lockkeeper_testkit::{first_seed, setting};
+
 use super::run::{Outcome, run};
 use super::scenario::Scenario;
-
-fn setting(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
-
-/// The seed of a test's first run.
-pub(crate) fn first_seed() -> u64 {
-    setting("LOCKKEEPER_SEED").unwrap_or_else(|| fastrand::u64(..1 << 48))
-}
 
 /// How much of a list of cases a test runs.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,5 @@
 //! Starts the callers, injects the faults, and has the result checked.
 
-use std::env;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -32,13 +31,9 @@ pub(super) struct Run {
     folder: TempDir,
 }
 
-fn number_in(variable: &str) -> Option<u64> {
-    Some(env::var(variable).ok()?.parse().expect("a number"))
-}
-
 impl Run {
     pub(super) fn new(jobs: Vec<Job>, recovery: Duration) -> Self {
-        let seed = number_in("LOCKKEEPER_SEED").unwrap_or_else(|| fastrand::u64(..));
+        let seed = lockkeeper_testkit::first_seed();
         println!("seed {seed}");
         let (folder, registers) = (TempDir::new().unwrap(), [(); 2].map(|()| RegisterServer::start()));
         let addresses = registers.each_ref().map(RegisterServer::address);
@@ -81,7 +76,8 @@ impl Run {
         mut inject: impl AsyncFnMut(&mut Self, F),
     ) {
         self.is_served(1).await;
-        let end = Instant::now() + number_in("LOCKKEEPER_SOAK_SECONDS").map_or(length, Duration::from_secs);
+        let end =
+            Instant::now() + lockkeeper_testkit::setting("LOCKKEEPER_SOAK_SECONDS").map_or(length, Duration::from_secs);
         loop {
             self.inject(faults, &mut inject).await;
             let grants = self

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
@@ -28,7 +29,7 @@ use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
     StepError, StepFuture, Subscription, Support, Target, Topic,
 };
-use crate::error::{Error, Refusal};
+use crate::error::{Effect, Error, Refusal};
 
 /// How many redirects one step follows.
 const MAX_REDIRECTS: u32 = 8;
@@ -60,16 +61,27 @@ impl ClusterEngine {
 async fn in_slot(shards: Arc<Shards>, slot: u16, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
     let until = Instant::now() + limit;
     let mut engine = shards.master_of(slot, until).await?;
+    // A hedge can be redirected after the first request has run.
+    let mut may_have_run = false;
+    let failed = |error: StepError, may_have_run| {
+        if may_have_run {
+            StepError::possible(error.cause)
+        } else {
+            error
+        }
+    };
     for _ in 0..MAX_REDIRECTS {
         let limit = until.saturating_duration_since(Instant::now());
         let result = engine.perform(lane, step.clone(), limit).await;
         let error = result.as_ref().map_or_else(Some, renewal_error);
+        may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
         match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
             Some(redirected) => engine = redirected,
-            None => return result,
+            None => return result.map_err(|error| failed(error, may_have_run)),
         }
     }
-    Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
+    let error = not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects"));
+    Err(failed(error, may_have_run))
 }
 
 /// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.
@@ -171,6 +183,10 @@ impl Engine for ClusterEngine {
 
     fn shard_of(&self, name: &Name) -> u64 {
         self.shards.master_id(slot_of(name.stored()))
+    }
+
+    fn disconnections(&self) -> Option<&Notify> {
+        Some(&self.shards.disconnections)
     }
 
     fn round_trips(&self) -> u64 {

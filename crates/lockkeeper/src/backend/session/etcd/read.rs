@@ -8,15 +8,12 @@ use super::client::EtcdClient;
 use super::keys::{self, ParsedKey, StoredCooldown};
 use super::messages::{KeyValue, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
 use super::txn::end_of;
-use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot};
+use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, ObjectRecord, Role, Snapshot};
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page, StepError};
 
 /// The server counts all remaining keys for each page, so small pages would cost it more.
 const KEYS_PER_PAGE: i64 = 1_000;
-
-/// An inspection reports the time left for this many entries, because each lease costs a request.
-const MAX_TIMED_ENTRIES: usize = 16;
 
 impl EtcdClient {
     pub(super) async fn read_name(&self, name: &Name, is_inspection: bool) -> Result<Snapshot, StepError> {

@@ -8,12 +8,10 @@ mod sides;
 mod tally;
 mod walk;
 
-use std::fmt::Debug;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::thread;
 
-use lockkeeper_testkit::{Need, RedisServer, needs, real_time};
+use lockkeeper_testkit::{Need, RedisServer, first_seed, needs, real_time, setting};
 
 use self::moves::Moves;
 use self::tally::Tally;
@@ -41,16 +39,8 @@ type Alteration = fn(&mut Step);
 /// Each planted difference must show within this number of steps.
 const STEPS_TO_FIND: u64 = 20_000;
 
-fn setting<T: FromStr<Err: Debug>>(variable: &str) -> Option<T> {
-    let text = std::env::var(variable).ok()?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|error| panic!("{variable} is no number: {error:?}")),
-    )
-}
-
 fn seed() -> u64 {
-    let seed = setting("LOCKKEEPER_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seed = first_seed();
     println!("LOCKKEEPER_SEED={seed}");
     seed
 }

@@ -8,10 +8,11 @@ use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
 use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
-use crate::error::Error;
+use crate::error::{Effect, Error};
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Grant, Request};
 use crate::service::hold::HoldState;
+use crate::service::operation::RETRY_WINDOW;
 use crate::service::outage::{FailureStreak, Patience, ServerHealth};
 use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::waiting::recheck_after;
@@ -107,8 +108,20 @@ impl QueueState {
             let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|waiter| waiter.request.spec == request.spec);
         }
+        if failures.error.effect == Effect::Possible && !self.target.spec.is_leased() {
+            self.in_doubt_since.get_or_insert(failures.sent);
+        }
         let failures = failures.after(self.failures.take());
-        let error = failures.error.clone().into_error("waiting", &self.target);
+        let error = failures.error_at(now).into_error("waiting", &self.target);
+        // The revocation may come too late, and another attempt would then take the permits a second time.
+        if self
+            .in_doubt_since
+            .take_if(|since| now.since(*since) >= RETRY_WINDOW)
+            .is_some()
+            && let Some(head) = self.waiters.pop_front()
+        {
+            self.commands.fail.push((head, error.clone()));
+        }
         self.fail_unlimited(&error, failures.since(), settings, now);
         self.failures = Some(failures);
         self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));

@@ -67,3 +67,26 @@ async fn a_renewal_by_the_replaced_server_confirms_nothing() {
     assert_eq!(reason, LossReason::GoneOnServer);
     assert!(took <= ms(1) + ROUND_TRIP, "{took:?}");
 }
+
+#[test(paused)]
+async fn a_holder_finds_out_at_once_that_a_restart_has_lost_its_lock() {
+    let bed = Bed::new(Layout::Redisson);
+    let guard = bed.client().mutex("a").lock().await.unwrap();
+    bed.server().restart();
+    assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, ROUND_TRIP));
+}
+
+#[test(paused)]
+async fn connections_that_keep_closing_cost_one_renewal_a_second() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let guard = client.mutex("a").lock().await.unwrap();
+    for _ in 0..150 {
+        bed.server().restart_with_data();
+        sleep(ms(30)).await;
+        assert_eq!(guard.state(), HoldState::Held);
+    }
+    assert_eq!(client.link.count(&renewals("a")), 5);
+    bed.server().restart();
+    assert!(timed(guard.lost()).await.1 < secs(1));
+}

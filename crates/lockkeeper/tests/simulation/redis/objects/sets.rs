@@ -264,3 +264,24 @@ async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let ((), took) = timed(joined).await;
     assert!(took <= ms(1_100) + ROUND_TRIP * 4, "{took:?}");
 }
+
+#[test(paused, model = [ms(100), secs(1)])]
+async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
+    let (busy, dead) = (bed(), bed());
+    let _held = busy.client().mutex("a").lock().await.unwrap();
+    let _refusing = dead.network.on(Matcher::any()).refuse_connections();
+    let result = a_and_b(&busy, &dead).wait(wait).lock().await;
+    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+}
+
+#[test(paused)]
+async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
+    let (busy, slow) = (bed(), bed());
+    let _held = busy.client().mutex("a").lock().await.unwrap();
+    let _late = slow.network.on(acquires("b")).delay_replies(ms(200));
+    let result = a_and_b(&busy, &slow).wait(ms(100)).lock().await;
+    assert!(
+        matches!(&result, Err(Error::TimedOut { name, .. }) if name == "a"),
+        "{result:?}"
+    );
+}

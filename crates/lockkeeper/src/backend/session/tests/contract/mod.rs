@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
+use lockkeeper_testkit::{first_seed, setting};
 
 use self::subject::Subject;
 use self::subject::Where::{self, Model, Real};
@@ -42,18 +43,35 @@ async fn a_store_answers_like_its_model(flavour: Flavour) {
     compare(flavour, walk::SEED).await;
 }
 
+/// `LOCKKEEPER_WALKS` sets the number of seeds.
 #[test(long = [Etcd, ZooKeeper, Postgres])]
 async fn a_store_answers_like_its_model_with_new_seeds(flavour: Flavour) {
-    for _ in 0..5 {
-        compare(flavour, fastrand::u64(..)).await;
+    let first = first_seed();
+    for number in 0..setting("LOCKKEEPER_WALKS").unwrap_or(5) {
+        compare(flavour, first.wrapping_add(number)).await;
     }
+}
+
+#[test(stores = [Etcd, ZooKeeper, Postgres])]
+async fn a_store_inspects_a_long_queue_like_its_model(flavour: Flavour) {
+    let mut answers = Vec::new();
+    for place in [Real(flavour), Model(flavour)] {
+        let subject = Subject::start(place).await;
+        let (session, name) = (subject.open().await, promises::name("long"));
+        for number in 0..20 {
+            promises::add(&*session, &name, &format!("o{number}"), Role::Mutex).await;
+        }
+        let entries = subject.open().await.inspect(&name).await.unwrap().entries;
+        answers.push(Vec::from_iter(entries.iter().map(|entry| entry.time_left.is_some())));
+    }
+    assert_eq!(answers[0], answers[1]);
 }
 
 async fn compare(flavour: Flavour, seed: u64) {
     let (real, model) = (answers(Real(flavour), seed).await, answers(Model(flavour), seed).await);
     if let Some(step) = (0..real.len()).find(|&step| real[step] != model[step]) {
         let (before, real, model) = (real[step.saturating_sub(5)..step].join("\n"), &real[step], &model[step]);
-        panic!("seed {seed}, after\n{before}\nstore: {real}\nmodel: {model}");
+        panic!("LOCKKEEPER_SEED={seed}, after\n{before}\nstore: {real}\nmodel: {model}");
     }
 }
 

@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::promises::name;
 use super::subject::{HOUR, Subject};
-use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, Role, Snapshot};
 use crate::backend::session::store::{NameChange, NewEntry, Session, WatchEvent};
 use crate::base::owner::Owner;
 
@@ -239,12 +239,14 @@ impl Walk<'_> {
     async fn inspect(&mut self, index: usize) -> String {
         let snapshot = self.session().inspect(&name(NAMES[index].0)).await.unwrap();
         let is_foreign = |entry: &&Entry| entry.role != Role::Cooldown && !self.session().has_added(entry);
+        // Where the timed entries end, the keys decide between the entries of one position.
+        let border = snapshot.entries.get(MAX_TIMED_ENTRIES).map(|entry| entry.position);
         let describe = |entry: &Entry| {
             let text = entry.text.as_ref().filter(|_| entry.role == Role::Candidate);
             let known = [
                 entry.token.is_some(),
                 entry.session.is_some(),
-                entry.time_left.is_some(),
+                entry.time_left.is_some() && Some(entry.position) != border,
             ];
             format!("{} {text:?} {known:?}", label(entry))
         };

@@ -32,7 +32,7 @@ async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Outpu
 async fn dropped_calls_never_mix_replies_up() {
     const TASKS: u64 = 8;
     const ROUNDS: u32 = 60;
-    let seed = seed_of_this_run();
+    let seed = lockkeeper_testkit::first_seed();
     eprintln!("seed {seed}");
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
@@ -77,11 +77,4 @@ async fn dropped_calls_never_mix_replies_up() {
     })
     .await;
     bed.every_key_ends().await;
-}
-
-fn seed_of_this_run() -> u64 {
-    std::env::var("LOCKKEEPER_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(lockkeeper_testkit::boot_time_ns)
 }

@@ -8,6 +8,7 @@ mod input;
 mod outages;
 mod refusals;
 mod scripts;
+mod second_connections;
 mod signal_connection;
 mod signals;
 mod silent_connections;

@@ -1,0 +1,99 @@
+//! Callers and processes that pause during a call, for longer than the server remembers its requests.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use lockkeeper::simulation::{Matcher, Network, seed};
+use lockkeeper::{CountingSemaphore, Effect, Layout};
+use tokio::time::{advance, sleep, timeout};
+
+use crate::fixture::{Bed, Client, acquires, ms, secs, soon};
+use crate::slow::{SlowStore, keepers, models};
+
+const PAUSE: Duration = secs(70);
+
+#[test(paused)]
+async fn a_paused_caller_does_not_repeat_a_change_that_the_server_has_forgotten() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
+    link.set_latency(Duration::ZERO);
+    let latch = keeper.latch("a");
+    assert!(latch.try_set_count(5).await.unwrap());
+    let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
+    let mut counting = pin!(latch.count_down());
+    // The request has just timed out, and its retry is due.
+    timeout(ms(2_001), &mut counting).await.unwrap_err();
+    sleep(PAUSE).await;
+    let result = counting.await;
+    assert_eq!(latch.count().await, Ok(4));
+    assert_eq!(result.unwrap_err().effect(), Effect::Possible);
+}
+
+#[test(paused, model = models())]
+async fn the_pause_of_a_caller_is_no_silence_of_the_server(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    // After a real pause, the timer can fire before the reply is read.
+    let lost = link.on(Matcher::requests().named("a")).lose_replies();
+    let mutex = keeper.mutex("a");
+    let mut locking = pin!(mutex.lock());
+    timeout(secs(1), &mut locking).await.unwrap_err();
+    lost.remove();
+    advance(PAUSE).await;
+    drop(soon("the lock", locking).await.unwrap());
+}
+
+async fn counter(client: &Client, permits: u32) -> CountingSemaphore {
+    let semaphore = client.counting_semaphore("a");
+    assert_eq!(semaphore.try_set_permits(permits).await, Ok(true));
+    semaphore
+}
+
+#[test(paused, model = [1_u32, 3_u32])]
+async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let semaphore = counter(&client, permits).await;
+    let _slow = client.link.on(acquires("a")).delay_replies(ms(100));
+    let mut acquiring = pin!(semaphore.acquire(1));
+    timeout(ms(50), &mut acquiring).await.unwrap_err();
+    sleep(PAUSE).await;
+    soon("the permit", acquiring).await.unwrap();
+    assert_eq!(semaphore.available_permits().await, Ok(i64::from(permits) - 1));
+}
+
+#[test(paused, model = [secs(20), PAUSE])]
+async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_them(pause: Duration) {
+    let bed = Bed::new(Layout::Redisson);
+    let semaphore = counter(&bed.client(), 0).await;
+    let mut acquiring = pin!(semaphore.acquire(1));
+    timeout(secs(1), &mut acquiring).await.unwrap_err();
+    semaphore.release(3).await.unwrap();
+    sleep(ms(10)).await;
+    advance(pause).await;
+    sleep(secs(1)).await;
+    assert_eq!(semaphore.available_permits().await, Ok(2 + i64::from(pause < PAUSE)));
+    soon("the permit", acquiring).await.unwrap();
+    assert_eq!(semaphore.available_permits().await, Ok(2));
+}
+
+#[test(paused, model = [true, false])]
+async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool) {
+    for length in [secs(20), PAUSE] {
+        let bed = Bed::new(Layout::Redisson);
+        let client = bed.client();
+        let semaphore = counter(&client, 3).await.wait(secs(600));
+        let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
+        let mut acquiring = pin!(semaphore.acquire(1));
+        timeout(secs(1), &mut acquiring).await.unwrap_err();
+        if is_outage {
+            client.link.partition_for(length);
+        } else {
+            sleep(length).await;
+        }
+        let result = acquiring.await.map_err(|error| error.effect());
+        sleep(PAUSE).await;
+        assert_eq!(semaphore.available_permits().await, Ok(2), "{length:?}");
+        assert_eq!(result.err(), (length == PAUSE).then_some(Effect::Possible));
+    }
+}

@@ -1,0 +1,68 @@
+//! What the client sends on a new connection, after the first one has closed or fallen silent.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use lockkeeper::{Effect, Error, Keeper, Lease, LossReason};
+use lockkeeper_testkit::{Matcher, Proxy, RedisServer, wait_until};
+use redis::cmd;
+
+use crate::faults::redis::cluster::{SOON, soon};
+use crate::fixture::HOUR;
+use crate::fixture::clock::SteeredClock;
+
+#[test(wire)]
+async fn a_holder_finds_out_at_once_that_a_restart_has_lost_its_lock() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let guard = keeper.mutex("a").lease(Lease::renewed(HOUR)).lock().await.unwrap();
+    server.restart_empty();
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+}
+
+/// Counts a latch down from 5, and runs `meanwhile` between the unanswered first request and its hedge.
+async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClock)) -> (u64, Option<Effect>) {
+    let (server, clock) = (RedisServer::start(), SteeredClock::running());
+    let proxy = Proxy::start(server.address());
+    let keeper = Keeper::builder().clock(clock.clone()).connect(&proxy.url()).await;
+    let latch = keeper.unwrap().latch("steps");
+    latch.try_set_count(6).await.unwrap();
+    latch.count_down().await.unwrap();
+
+    let _silent = proxy.on(Matcher::scripts().containing("steps")).nth(1).hold_replies();
+    let connecting = proxy.on(Matcher::command("HELLO")).hold_requests();
+    let count = async || server.query::<u64>(cmd("GET").arg("steps")).await;
+    let mut counting = pin!(latch.count_down());
+    tokio::select! {
+        result = &mut counting => panic!("{result:?}"),
+        () = wait_until("the first request", SOON, async || (count().await == 4).then_some(()).ok_or(())) => {}
+    }
+    meanwhile(&server, &clock).await;
+    connecting.release();
+    let result = counting.await;
+    (count().await, result.as_ref().err().map(Error::effect))
+}
+
+#[test(timed)]
+async fn a_refused_hedge_does_not_deny_the_first_request() {
+    let outcome = hedged_count_down(async |server, _| {
+        server
+            .query::<()>(cmd("ACL").arg(&["SETUSER", "default", "-@scripting"]))
+            .await;
+    });
+    assert_eq!(outcome.await, (4, Some(Effect::Possible)));
+}
+
+/// The timers of tokio stand still while the machine sleeps.
+#[test(timed)]
+async fn a_change_is_not_hedged_after_a_suspend() {
+    let outcome = hedged_count_down(async |server, clock| {
+        clock.put_forward(Duration::from_secs(70));
+        for key in server.query::<Vec<String>>(cmd("KEYS").arg("*")).await {
+            if (0..70).contains(&server.query::<i64>(cmd("TTL").arg(&key)).await) {
+                server.query::<()>(cmd("DEL").arg(key)).await;
+            }
+        }
+    });
+    assert_eq!(outcome.await, (4, Some(Effect::Possible)));
+}
