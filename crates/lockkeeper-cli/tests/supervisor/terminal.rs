@@ -97,6 +97,8 @@ fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
     eventually("stopped for reading", || {
         processes.iter().all(|process| is_stopped(*process))
     });
+    // The shell learns of the stop only when the last thread has stopped. Until then, `fg` sends no SIGCONT.
+    screen.command("wait $!");
     screen.command("fg");
     screen.type_line("hello");
     screen.expect("word:hello:");

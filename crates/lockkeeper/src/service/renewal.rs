@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::hold::Hold;
 use super::traffic::TrafficTable;
@@ -25,6 +26,10 @@ const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
 /// How often broken connections may bring the renewals forward. A proxy may close every connection.
 const DISCONNECTION_PAUSE: Duration = Duration::from_secs(1);
+
+/// Early renewals go out in small batches, so that they cannot delay one that is really due.
+const EARLY_BATCH_SIZE: usize = 100;
+const EARLY_BATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The engine's reply to a batch, with one result per hold.
 type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
@@ -119,15 +124,16 @@ impl Renewal {
         let now = self.clock_now();
         self.last_failover.set(now);
         self.failovers.fetch_add(1, Ordering::AcqRel);
-        self.bring_forward(now, |hold| {
+        let mut holds = lock(&self.holds);
+        for hold in std::mem::take(&mut *holds).into_values() {
             // The loss of one session says nothing about the others.
             let session = hold.grant.session.as_ref();
-            let is_affected = session.is_none_or(|(session, _)| session.time_left(now).is_zero());
-            if is_affected {
+            if session.is_none_or(|(session, _)| session.time_left(now).is_zero()) {
                 hold.doubt();
+                hold.renewal_due.set(now);
             }
-            is_affected
-        });
+            holds.insert(key_of(&hold), hold);
+        }
     }
 
     /// Renews early whenever a connection breaks, because the server may have restarted without its data.
@@ -139,20 +145,22 @@ impl Renewal {
         };
         loop {
             disconnections.notified().await;
-            self.bring_forward(self.clock_now(), Hold::is_renewed);
-            self.wake.notify_one();
-            tokio::time::sleep(DISCONNECTION_PAUSE).await;
-        }
-    }
-
-    /// Makes the `chosen` holds due `now`.
-    fn bring_forward(&self, now: Moment, chosen: impl Fn(&Hold) -> bool) {
-        let mut holds = lock(&self.holds);
-        for hold in std::mem::take(&mut *holds).into_values() {
-            if chosen(&hold) {
-                hold.renewal_due.set(now.min(hold.renewal_due.get()));
+            let pause = sleep(DISCONNECTION_PAUSE);
+            let keys = Vec::from_iter(
+                lock(&self.holds)
+                    .iter()
+                    .filter(|(_, hold)| hold.is_renewed())
+                    .map(|(key, _)| *key),
+            );
+            for batch in keys.chunks(EARLY_BATCH_SIZE) {
+                let now = self.clock_now();
+                // A key is gone if its hold has been renewed or has ended since.
+                for hold in batch.iter().filter_map(|key| lock(&self.holds).remove(key)) {
+                    self.schedule(&hold, now);
+                }
+                sleep(EARLY_BATCH_PAUSE).await;
             }
-            holds.insert(key_of(&hold), hold);
+            pause.await;
         }
     }
 
@@ -267,7 +275,7 @@ impl Renewal {
                     biased;
                     Some(()) = async { failovers.as_mut()?.changed().await.ok() } => self.failed_over(),
                     () = self.wake.notified() => {}
-                    () = tokio::time::sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if wakes_at < Moment::MAX => {}
+                    () = sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if wakes_at < Moment::MAX => {}
                 }
             }
         }

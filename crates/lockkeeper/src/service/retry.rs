@@ -42,11 +42,11 @@ pub(crate) async fn ask_until<S: TypedStep>(
     let (mut late_retries, mut overtaken) = (0, 0);
     let mut failures = None::<FailureStreak>;
     let own_pace = ReplyPace::new();
-    let (mut first_sent, mut may_have_run) = (None, false);
+    let started = core.clock_now();
+    let (mut sent, mut may_have_run) = (started, false);
     let can_starve = patience.depends_on_silence();
     loop {
-        let sent = core.clock_now();
-        let waited = sent.since(*first_sent.get_or_insert(sent));
+        let waited = sent.since(started);
         let left = patience.end().since(sent).max(Duration::from_millis(1));
         let step = step().into();
         let is_acquire = matches!(step, Step::Acquire(_));
@@ -77,7 +77,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
             patience = patience.at_most(sent.plus(patience.repeat_window));
         }
         let (now, mut answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
-        if error.silence().is_some() {
+        if error.silence().is_some() || (error.cause == Cause::Late && now > overdue) {
             // A paused client has not read its replies, so it knows of no silence.
             if now > overdue {
                 answered = now;
@@ -91,6 +91,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
             Cause::Revoked => return Err(failures.unwrap_or(FailureStreak::of(error, sent, answered))),
             Cause::Late if late_retries < MAX_LATE_RETRIES && now < patience.deadline => {
                 late_retries += 1;
+                sent = now;
                 continue;
             }
             // A returning replica needs a second or two. Waiters make a new attempt later; other callers fail now.
@@ -119,7 +120,8 @@ pub(crate) async fn ask_until<S: TypedStep>(
         tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
         core.sleep_until(again).await;
         // The caller may have been paused for so long that the server would not recognise a retry.
-        if core.clock_now() >= patience.deadline {
+        sent = core.clock_now();
+        if sent >= patience.deadline {
             return Err(streak);
         }
         failures = Some(streak);

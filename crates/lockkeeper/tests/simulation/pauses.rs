@@ -97,3 +97,40 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
         assert_eq!(result.err(), (length == PAUSE).then_some(Effect::Possible));
     }
 }
+
+#[test(paused)]
+async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let semaphore = counter(&client, 3).await.wait(secs(600));
+    let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
+    let mut acquiring = pin!(semaphore.acquire(1));
+    timeout(secs(1), &mut acquiring).await.unwrap_err();
+    let _silent = client.link.on(Matcher::any()).black_hole();
+    // The first attempt has just failed.
+    timeout(ms(9_001), &mut acquiring).await.unwrap_err();
+    bed.network.clear();
+    advance(PAUSE).await;
+    assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
+    assert_eq!(semaphore.available_permits().await, Ok(2));
+}
+
+#[test(paused)]
+async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let patient = counter(&client, 3).await.wait(secs(600));
+    let hasty = patient.clone().wait(secs(15));
+    let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
+    let second = async {
+        sleep(secs(1)).await;
+        let refusing = client.link.on(Matcher::any()).refuse_connections();
+        sleep(secs(11)).await;
+        let mut acquiring = pin!(patient.acquire(1));
+        timeout(PAUSE, &mut acquiring).await.unwrap_err();
+        refusing.remove();
+        acquiring.await
+    };
+    let results = tokio::join!(hasty.acquire(1), second);
+    assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
+}

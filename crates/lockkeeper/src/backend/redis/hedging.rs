@@ -142,8 +142,7 @@ impl<'a> HedgedStep<'a> {
             }
         }
         if outstanding.load(Ordering::Relaxed) > 1 {
-            // The refusal of one request says nothing about the others.
-            result = result.map_err(|error| StepError::possible(error.cause));
+            result = after_unanswered(result);
         }
         Some(result)
     }
@@ -222,6 +221,15 @@ impl<'a> HedgedStep<'a> {
     }
 }
 
+/// What the result of one request says about its step, if another request may have run before it.
+pub(super) fn after_unanswered(result: HedgeResult) -> HedgeResult {
+    let mut answer = result.map_err(|error| StepError::possible(error.cause))?;
+    if let Reply::Released(released @ Released::NotThere) = &mut answer.reply {
+        *released = Released::Unclear;
+    }
+    Ok(answer)
+}
+
 /// Sends a step once. The rarer steps are boxed, because each request copies a future of the largest size.
 async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> HedgeResult {
     let candidate = match connection {
@@ -283,5 +291,17 @@ impl Deref for StepConnection<'_> {
             Self::Shared(checkout) => checkout,
             Self::Pooled(checkout) => &checkout.connection,
         }
+    }
+}
+
+#[cfg(all(test, repository))]
+mod tests {
+    use super::*;
+    use crate::base::clock::Moment;
+
+    #[test]
+    fn a_release_that_finds_nothing_may_follow_its_own_success() {
+        let answer = after_unanswered(Ok(Answer::new(Reply::Released(Released::NotThere), Moment::ZERO, 1)));
+        assert!(matches!(answer.unwrap().reply, Reply::Released(Released::Unclear)));
     }
 }

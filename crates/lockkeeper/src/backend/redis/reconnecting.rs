@@ -5,7 +5,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Wea
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use redis::{PushInfo, PushKind};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -222,15 +221,7 @@ impl ReconnectingConnection {
 }
 
 async fn open(server: &Arc<Server>) -> ConnectResult {
-    let disconnections = Arc::clone(&server.disconnections);
-    let on_push = move |push: PushInfo| {
-        if push.kind == PushKind::Disconnection {
-            disconnections.notify_one();
-        }
-    };
-    let result = Connection::open_with_pushes(server, Box::new(on_push))
-        .await
-        .map(Arc::new);
+    let result = Connection::open(server).await.map(Arc::new);
     result.inspect_err(|error| tracing::debug!(server = %server.config.server(), ?error, "no connection"))
 }
 

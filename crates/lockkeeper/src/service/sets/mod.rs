@@ -16,6 +16,7 @@ use super::Core;
 use super::attempt::{Budget, Request};
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
+use crate::engine::StepError;
 use crate::error::Error;
 
 type GuardResult = Result<Arc<GuardInner>, Error>;
@@ -82,11 +83,11 @@ impl<'a> TimeLimit<'a> {
         if let Some(result) = self.core.timeout_at(self.deadline, attempt).await {
             return result;
         }
-        // The attempt was dropped together with its own errors.
+        // The attempt was dropped together with its own errors, and its last request may have run.
         let (core, name) = (&queue.core, &queue.target.name);
         let health = core.health_of(name);
         Err(match core.outage(name, health.failure_since(started), started) {
-            Some(error) => error.into_error("acquiring", &queue.target),
+            Some(error) => StepError::possible(error.cause).into_error("acquiring", &queue.target),
             None => self.timed_out(queue),
         })
     }

@@ -86,7 +86,7 @@ impl WaitQueue {
                 state.keep_entry(&attempt);
                 match reply {
                     Ok(busy) => state.refused(&waiter, busy, None, settings, now),
-                    Err(failures) => state.failed(request, failures, settings, now),
+                    Err(failures) => state.failed(&waiter, failures, settings, now),
                 }
                 Ok(waiter)
             }),

@@ -177,7 +177,7 @@ impl Dispatcher {
             }),
             AttemptOutcome::Failed(failures) => queue.update(|state| {
                 state.keep_entry(&attempt);
-                state.failed(&waiter.request, failures, &core.settings, now);
+                state.failed(waiter, failures, &core.settings, now);
             }),
         }
     }

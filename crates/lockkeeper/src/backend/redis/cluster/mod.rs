@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
+use super::hedging::after_unanswered;
 use super::listing::{ScanPosition, master_replaced};
 use super::process::record_key;
 use super::slot::{slot_of, slot_of_step};
@@ -63,25 +64,20 @@ async fn in_slot(shards: Arc<Shards>, slot: u16, lane: Lane, step: Step, limit: 
     let mut engine = shards.master_of(slot, until).await?;
     // A hedge can be redirected after the first request has run.
     let mut may_have_run = false;
-    let failed = |error: StepError, may_have_run| {
-        if may_have_run {
-            StepError::possible(error.cause)
-        } else {
-            error
+    let result = 'redirects: {
+        for _ in 0..MAX_REDIRECTS {
+            let limit = until.saturating_duration_since(Instant::now());
+            let result = engine.perform(lane, step.clone(), limit).await;
+            let error = result.as_ref().map_or_else(Some, renewal_error);
+            may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
+            match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
+                Some(redirected) => engine = redirected,
+                None => break 'redirects result,
+            }
         }
+        Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
     };
-    for _ in 0..MAX_REDIRECTS {
-        let limit = until.saturating_duration_since(Instant::now());
-        let result = engine.perform(lane, step.clone(), limit).await;
-        let error = result.as_ref().map_or_else(Some, renewal_error);
-        may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
-        match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
-            Some(redirected) => engine = redirected,
-            None => return result.map_err(|error| failed(error, may_have_run)),
-        }
-    }
-    let error = not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects"));
-    Err(failed(error, may_have_run))
+    if may_have_run { after_unanswered(result) } else { result }
 }
 
 /// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.

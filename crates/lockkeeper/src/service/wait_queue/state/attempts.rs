@@ -100,31 +100,41 @@ impl QueueState {
     }
 
     /// Records that an attempt got an error or no reply.
-    pub(crate) fn failed(&mut self, request: &Request, failures: FailureStreak, settings: &Settings, now: Moment) {
+    pub(crate) fn failed(
+        &mut self,
+        waiter: &Arc<LocalWaiter>,
+        failures: FailureStreak,
+        settings: &Settings,
+        now: Moment,
+    ) {
         self.end_grants_in_a_row();
         if !failures.error.is_transient() {
             self.dispatcher.pause = None;
             // Every waiter with the same spec would get the same error.
             let error = failures.error.into_error("acquiring", &self.target);
-            return self.fail_waiters(&error, &|waiter| waiter.request.spec == request.spec);
+            return self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
         }
         if failures.error.effect == Effect::Possible && !self.target.spec.is_leased() {
-            self.in_doubt_since.get_or_insert(failures.sent);
+            self.in_doubt.push((Arc::clone(waiter), failures.clone()));
+            self.fail_in_doubt(now);
         }
         let failures = failures.after(self.failures.take());
         let error = failures.error_at(now).into_error("waiting", &self.target);
-        // The revocation may come too late, and another attempt would then take the permits a second time.
-        if self
-            .in_doubt_since
-            .take_if(|since| now.since(*since) >= RETRY_WINDOW)
-            .is_some()
-            && let Some(head) = self.waiters.pop_front()
-        {
-            self.commands.fail.push((head, error.clone()));
-        }
         self.fail_unlimited(&error, failures.since(), settings, now);
         self.failures = Some(failures);
         self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
+    }
+
+    /// Fails the waiters whose revocation may come too late. Another attempt could take their permits a second time.
+    pub(super) fn fail_in_doubt(&mut self, now: Moment) {
+        let overdue = self
+            .in_doubt
+            .extract_if(.., |(_, failures)| now.since(failures.sent) >= RETRY_WINDOW);
+        for (waiter, failures) in Vec::from_iter(overdue) {
+            self.leave(&waiter);
+            let error = failures.error_at(now).into_error("waiting", &self.target);
+            self.commands.fail.push((waiter, error));
+        }
     }
 
     /// The patience of the dispatcher with an attempt that starts at `now`.

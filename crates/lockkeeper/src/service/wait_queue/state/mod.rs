@@ -49,8 +49,8 @@ pub(super) struct QueueState {
     pub(super) last_release: Option<ReleaseOutcome>,
     /// The failures since the last grant or refusal.
     failures: Option<FailureStreak>,
-    /// When the first of these attempts began that may have been granted, if such a grant never expires.
-    in_doubt_since: Option<Moment>,
+    /// Those of them that may have been granted, with their waiters, if such a grant never expires.
+    in_doubt: Vec<(Arc<LocalWaiter>, FailureStreak)>,
     backoff: Backoff,
     /// Whether a caller has waited for a local holder since the queue was last empty. Grants then reserve more tokens.
     is_contended: bool,
@@ -94,7 +94,7 @@ impl QueueState {
             releasing_since: Moment::from_nanos(0),
             last_release: None,
             failures: None,
-            in_doubt_since: None,
+            in_doubt: Vec::new(),
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
             is_contended: false,
             yielding: Yielding::default(),
@@ -110,7 +110,8 @@ impl QueueState {
         let is_try = request.budget == Budget::Try;
         let is_idle = self.waiters.is_empty() && !self.dispatcher.is_running;
         if is_idle {
-            (self.failures, self.in_doubt_since) = (None, None);
+            self.failures = None;
+            self.in_doubt.clear();
         }
         if !self.target.spec.has_one_hold() {
             if is_try || is_idle {
@@ -270,7 +271,8 @@ impl QueueState {
 
     /// Forgets the outcome of earlier attempts, after a grant or a refusal.
     fn attempt_answered(&mut self) {
-        (self.failures, self.in_doubt_since) = (None, None);
+        self.failures = None;
+        self.in_doubt.clear();
         self.backoff.reset();
         self.dispatcher.last_refusal = None;
         self.dispatcher.pause = None;

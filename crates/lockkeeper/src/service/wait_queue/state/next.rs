@@ -106,6 +106,7 @@ impl QueueState {
     /// `answered` is the time of the server's last answer to any request.
     pub(crate) fn next(&mut self, settings: &Settings, answered: Moment, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
+        self.fail_in_doubt(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
         let oldest = self.not_picked_up.front();
         let pickup = oldest.map_or(Moment::MAX, |(_, since)| since.plus(settings.pickup_timeout));

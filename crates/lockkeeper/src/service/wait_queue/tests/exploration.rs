@@ -254,7 +254,7 @@ impl Model {
             state.refused(&waiter, Busy::until(None), seen, settings, now);
         } else {
             let error = StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(1)));
-            state.failed(&waiter.request, FailureStreak::of(error, now, now), settings, now);
+            state.failed(&waiter, FailureStreak::of(error, now, now), settings, now);
         }
     }
 

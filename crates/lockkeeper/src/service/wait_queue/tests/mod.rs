@@ -238,7 +238,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
         let (began, settings) = (bench.now(), bench.settings.clone());
         bench.now += 2_000;
         let failures = FailureStreak::of(silent(), began, Moment::ZERO);
-        bench.state.failed(&waiter.request, failures, &settings, bench.now());
+        bench.state.failed(&waiter, failures, &settings, bench.now());
     };
     fail(&mut bench, &old);
     bench.now += 7_500;
@@ -266,9 +266,7 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
             answered = if is_busy { bench.now() } else { answered };
             failures = Some(FailureStreak::of(silence.clone(), sent, answered).after(failures));
         }
-        bench
-            .state
-            .failed(&waiter.request, failures.unwrap(), &settings, bench.now());
+        bench.state.failed(&waiter, failures.unwrap(), &settings, bench.now());
         bench.state.has_waiters()
     };
     assert!(outlasts(&[false; 3]));

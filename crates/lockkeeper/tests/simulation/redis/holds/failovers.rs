@@ -90,3 +90,19 @@ async fn connections_that_keep_closing_cost_one_renewal_a_second() {
     bed.server().restart();
     assert!(timed(guard.lost()).await.1 < secs(1));
 }
+
+#[test(paused)]
+async fn many_holds_are_renewed_early_in_turn_and_the_most_urgent_first() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, mut guards) = (bed.client(), Vec::new());
+    for number in 0..500 {
+        guards.push(client.mutex(&number.to_string()).lease(LEASES[0]).lock().await.unwrap());
+    }
+    let urgent = client.mutex("urgent").lock().await.unwrap();
+    bed.server().restart();
+    assert_eq!(timed(urgent.lost()).await.1, ROUND_TRIP);
+    let held = || guards.iter().filter(|guard| guard.state() == HoldState::Held).count();
+    assert_eq!(held(), 401);
+    sleep(ms(510)).await;
+    assert_eq!(held(), 0);
+}

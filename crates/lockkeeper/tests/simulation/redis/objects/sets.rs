@@ -285,3 +285,12 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
         "{result:?}"
     );
 }
+
+#[test(paused)]
+async fn a_wait_that_ends_during_a_retry_may_have_had_an_effect() {
+    let (near, far) = (bed(), bed());
+    let _refused = far.network.on(acquires("b")).nth(1).refuse_connections();
+    far.network.set_latency(ms(100));
+    let error = a_and_b(&near, &far).wait(ms(150)).lock().await.unwrap_err();
+    assert_eq!(error.effect(), lockkeeper::Effect::Possible, "{error:?}");
+}

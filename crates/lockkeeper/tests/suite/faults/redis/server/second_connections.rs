@@ -38,6 +38,7 @@ async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClo
         () = wait_until("the first request", SOON, async || (count().await == 4).then_some(()).ok_or(())) => {}
     }
     meanwhile(&server, &clock).await;
+    let _far = proxy.on(Matcher::scripts()).delay_replies(Duration::from_millis(20));
     connecting.release();
     let result = counting.await;
     (count().await, result.as_ref().err().map(Error::effect))
@@ -65,4 +66,10 @@ async fn a_change_is_not_hedged_after_a_suspend() {
         }
     });
     assert_eq!(outcome.await, (4, Some(Effect::Possible)));
+}
+
+#[test(timed)]
+async fn a_short_suspend_is_no_silence_of_the_server() {
+    let outcome = hedged_count_down(async |_, clock| clock.put_forward(Duration::from_secs(12)));
+    assert_eq!(outcome.await, (4, None));
 }
