@@ -238,7 +238,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
         let (began, settings) = (bench.now(), bench.settings.clone());
         bench.now += 2_000;
         let failures = FailureStreak::of(silent(), began, Moment::ZERO);
-        bench.state.failed(&waiter, failures, &settings, bench.now());
+        bench.state.failed(waiter, failures, &settings, bench.now());
     };
     fail(&mut bench, &old);
     bench.now += 7_500;
