@@ -152,13 +152,13 @@ impl Renewal {
                     .filter(|(_, hold)| hold.is_renewed())
                     .map(|(key, _)| *key),
             );
-            for batch in keys.chunks(EARLY_BATCH_SIZE) {
-                let now = self.clock_now();
-                // A key is gone if its hold has been renewed or has ended since.
-                for hold in batch.iter().filter_map(|key| lock(&self.holds).remove(key)) {
-                    self.schedule(&hold, now);
+            // A key is gone if its hold has been renewed or has ended since.
+            let unchecked = keys.into_iter().filter_map(|key| lock(&self.holds).remove(&key));
+            for (count, hold) in (1..).zip(unchecked) {
+                self.schedule(&hold, self.clock_now());
+                if count % EARLY_BATCH_SIZE == 0 {
+                    sleep(EARLY_BATCH_PAUSE).await;
                 }
-                sleep(EARLY_BATCH_PAUSE).await;
             }
             pause.await;
         }

@@ -77,11 +77,14 @@ pub(crate) async fn ask_until<S: TypedStep>(
             patience = patience.at_most(sent.plus(patience.repeat_window));
         }
         let (now, mut answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
-        if error.silence().is_some() || (error.cause == Cause::Late && now > overdue) {
-            // A paused client has not read its replies, so it knows of no silence.
-            if now > overdue {
-                answered = now;
+        // A paused client has missed the time limit by its own fault, so the server's silence starts anew.
+        if now > overdue {
+            answered = now;
+            if error.cause == Cause::Late {
+                error.cause = Cause::no_reply("answer", &core.settings.servers, limit);
             }
+        }
+        if error.silence().is_some() {
             patience = patience.after_answer(answered);
             overtaken += u32::from(requests.is_none() && answered > sent);
         }

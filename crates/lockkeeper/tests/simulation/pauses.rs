@@ -4,10 +4,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use lockkeeper::simulation::{Matcher, Network, seed};
-use lockkeeper::{CountingSemaphore, Effect, Layout};
+use lockkeeper::{CountingSemaphore, Effect, Keeper, Layout};
 use tokio::time::{advance, sleep, timeout};
 
-use crate::fixture::{Bed, Client, acquires, ms, secs, soon};
+use crate::fixture::{Bed, Client, SteeredClock, acquires, ms, secs, soon};
 use crate::slow::{SlowStore, keepers, models};
 
 const PAUSE: Duration = secs(70);
@@ -40,6 +40,18 @@ async fn the_pause_of_a_caller_is_no_silence_of_the_server(store: SlowStore) {
     timeout(secs(1), &mut locking).await.unwrap_err();
     lost.remove();
     advance(PAUSE).await;
+    drop(soon("the lock", locking).await.unwrap());
+}
+
+#[test(paused)]
+async fn a_request_that_a_pause_has_made_late_is_no_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client();
+    let _late = client.link.on(acquires("a")).nth(1).delay_requests(secs(3));
+    let mutex = client.mutex("a");
+    let mut locking = pin!(mutex.lock());
+    timeout(secs(1), &mut locking).await.unwrap_err();
+    sleep(PAUSE).await;
     drop(soon("the lock", locking).await.unwrap());
 }
 
@@ -133,4 +145,21 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     };
     let results = tokio::join!(hasty.acquire(1), second);
     assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
+}
+
+/// The timers of tokio stand still while the machine sleeps.
+#[test(paused)]
+async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
+    let (bed, clock) = (Bed::new(Layout::Redisson), SteeredClock::running());
+    let client = bed.client_from(Keeper::builder().clock(clock.clone()));
+    client.link.set_latency(Duration::ZERO);
+    let semaphore = counter(&client, 3).await.wait(secs(600));
+    let lost = client.link.on(acquires("a")).lose_replies();
+    let mut acquiring = pin!(semaphore.acquire(1));
+    // The first attempt has just failed.
+    timeout(ms(10_001), &mut acquiring).await.unwrap_err();
+    lost.remove();
+    clock.put_forward(PAUSE);
+    semaphore.try_acquire(1).await.unwrap();
+    assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
 }

@@ -63,7 +63,7 @@ impl QueueState {
         now: Moment,
     ) {
         let since = self.refused_since().unwrap_or(now);
-        self.attempt_answered();
+        self.attempt_answered(now);
         self.end_grants_in_a_row();
         self.yielding.refused();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));

@@ -262,7 +262,7 @@ impl QueueState {
             self.not_picked_up.clear();
         }
         self.holds.push(Arc::clone(hold));
-        self.attempt_answered();
+        self.attempt_answered(now);
         self.last_release = None;
         self.dispatcher.grants_in_a_row = self.dispatcher.grants_in_a_row.saturating_add(1);
         self.yielding.count_grant(now);
@@ -270,7 +270,8 @@ impl QueueState {
     }
 
     /// Forgets the outcome of earlier attempts, after a grant or a refusal.
-    fn attempt_answered(&mut self) {
+    fn attempt_answered(&mut self, now: Moment) {
+        self.fail_in_doubt(now);
         self.failures = None;
         self.in_doubt.clear();
         self.backoff.reset();

@@ -106,3 +106,17 @@ async fn many_holds_are_renewed_early_in_turn_and_the_most_urgent_first() {
     sleep(ms(510)).await;
     assert_eq!(held(), 0);
 }
+
+#[test(paused)]
+async fn holds_that_have_ended_delay_no_early_renewal() {
+    let bed = Bed::new(Layout::Redisson);
+    let (client, mut guards) = (bed.client(), Vec::new());
+    for number in 0..500 {
+        guards.push(client.mutex(&number.to_string()).lock().await.unwrap());
+    }
+    let last = client.mutex("last").lease(LEASES[0]).lock().await.unwrap();
+    bed.server().restart();
+    sleep(ms(50)).await;
+    drop(guards);
+    assert_eq!(timed(last.lost()).await.1, ms(50) + ROUND_TRIP);
+}
