@@ -48,7 +48,7 @@ use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
-use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE};
+use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE, WaiterPlaces};
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
 use self::pool::SessionPool;
@@ -95,6 +95,7 @@ pub(crate) struct SessionEngine {
     /// For [`Engine::last_reply`], in nanoseconds. Heartbeats do not count, because they store nothing under a name.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
+    waiter_places: WaiterPlaces,
     holder_checks: Semaphore,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
@@ -131,6 +132,7 @@ impl SessionEngine {
             sweep_state: Mutex::default(),
             last_reply: AtomicU64::new(0),
             contenders: Mutex::default(),
+            waiter_places: WaiterPlaces::default(),
             holder_checks: Semaphore::new(MAX_HOLDER_CHECKS),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),

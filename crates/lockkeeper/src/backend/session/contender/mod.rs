@@ -5,6 +5,7 @@
 //! retries a removal until it is certain.
 
 mod entries;
+mod place;
 
 use std::future::pending;
 use std::mem::take;
@@ -15,8 +16,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
+use self::place::WaiterPlace;
+pub(super) use self::place::WaiterPlaces;
 use super::SessionEngine;
-use super::snapshot::{Entry, TokenBlock};
+use super::snapshot::{Entry, Role, TokenBlock};
 use super::store::{Session, SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
@@ -26,6 +29,9 @@ use crate::engine::{Acquire, Acquired, Busy, Lane, Released, RemovalNotice, Rene
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
 const RESULT_TTL: Duration = Duration::from_millis(100);
+
+/// The same for a waiter that is [far back](place). It has a limit, because the callers ahead may no longer be polled.
+const FAR_BACK_RESULT_TTL: Duration = Duration::from_secs(300);
 
 /// How long a hold stays without a watch after its grant, or after a failure. Most holds end sooner, and save a read.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
@@ -67,6 +73,8 @@ pub(super) struct Contender {
     pub(super) entries: Vec<Entry>,
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
     standing: Standing,
+    /// Set while waiting.
+    place: Option<WaiterPlace>,
     /// When the servers last confirmed `standing`.
     confirmed: Moment,
     /// Whether a failed write may have left, or may still leave, other entries than `entries`.
@@ -117,6 +125,7 @@ impl Contender {
             entries: Vec::new(),
             watch: None,
             standing: Standing::Idle,
+            place: None,
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,
             has_unread_refusal: false,
@@ -191,7 +200,9 @@ impl Contender {
     }
 
     async fn acquire(&mut self) -> Result<Acquired, StepError> {
-        let is_fresh = self.engine.now().since(self.confirmed) < RESULT_TTL;
+        let is_far_back = self.place.as_ref().is_some_and(WaiterPlace::is_far_back);
+        let ttl = if is_far_back { FAR_BACK_RESULT_TTL } else { RESULT_TTL };
+        let is_fresh = self.engine.now().since(self.confirmed) < ttl;
         let is_known = match self.standing {
             Standing::Idle | Standing::Waiting { .. } if self.has_unread_refusal => true,
             Standing::Idle => false,
@@ -262,6 +273,11 @@ impl Contender {
             Standing::Holding(_) => self.confirmed.plus(Duration::from_millis(self.step.lease)),
         };
         self.standing = standing;
+        // The old place goes first, because the new one may be the same.
+        self.place = None;
+        if self.is_queued() && self.entries[0].role != Role::Reader {
+            self.place = Some(self.engine.waiter_places.take(&self.step.target.name, &self.entries[0]));
+        }
     }
 
     /// Reacts to the end of the watch.

@@ -1,0 +1,86 @@
+//! Many waiters of one keeper, each with its own entry. Only the first of them poll often.
+
+use futures_util::future::{join_all, poll_immediate};
+use lockkeeper::Error;
+use lockkeeper::simulation::{CallKind, Flavour, Matcher};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::site::Site;
+use crate::fixture::{secs, spawn};
+
+async fn fair_waiters(keeper: &lockkeeper::Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
+    let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
+    let waiters = Vec::from_iter(mutexes.map(|mutex| spawn(async move { mutex.lock().await.map(drop) })));
+    sleep(secs(1)).await;
+    waiters
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
+    let mut polls = Vec::new();
+    for count in [20, 200] {
+        let site = Site::on(flavour);
+        let (holder, other) = (site.process().await, site.process().await);
+        let _held = holder.fair_mutex("a").lock().await.unwrap();
+        let _waiters = fair_waiters(&other, count).await;
+        let reads = || other.link.count(&Matcher::kind(CallKind::Read));
+        let before = reads();
+        sleep(secs(40)).await;
+        polls.push(reads() - before);
+    }
+    assert!(polls[1] < polls[0] * 2, "{polls:?}");
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process().await);
+    let held = holder.fair_mutex("a").lock().await.unwrap();
+    let mut waiters = fair_waiters(&other, 60).await;
+    let _silent = other.link.on(Matcher::signals()).black_hole();
+    waiters.drain(..20).for_each(|waiter| waiter.abort());
+    drop(held);
+    for result in timeout(secs(40 * 35), join_all(waiters)).await.unwrap() {
+        result.unwrap().unwrap();
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process().await);
+    let _held = holder.fair_mutex("a").lock().await.unwrap();
+    let waiters = fair_waiters(&other, 100).await;
+    other.link.partition();
+    for result in timeout(secs(45), join_all(waiters)).await.unwrap() {
+        assert!(matches!(result, Ok(Err(Error::Unreachable { .. }))), "{result:?}");
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process().await);
+    let (held, lock) = (holder.rwlock("a").write().await.unwrap(), other.rwlock("a"));
+    let mut readers = join_all((0..100).map(|_| lock.read()));
+    timeout(secs(1), &mut readers).await.unwrap_err();
+    let _silent = other.link.on(Matcher::signals()).black_hole();
+    drop(held);
+    assert!(timeout(secs(35), readers).await.unwrap().iter().all(Result::is_ok));
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let (holder, other) = (site.process().await, site.process().await);
+    let (_held, mutex) = (holder.fair_mutex("a").lock().await.unwrap(), other.fair_mutex("a"));
+    let mut forgotten = join_all((0..20).map(|_| mutex.lock()));
+    assert!(poll_immediate(&mut forgotten).await.is_none());
+    sleep(secs(1)).await;
+    let _waiter = fair_waiters(&other, 1).await;
+    let reads = || other.link.count(&Matcher::kind(CallKind::Read).named("a"));
+    let before = reads();
+    sleep(secs(340)).await;
+    assert_eq!(reads() - before, 1);
+}
