@@ -1,19 +1,30 @@
 //! Many waiters of one keeper, each with its own entry. Only the first of them poll often.
 
 use futures_util::future::{join_all, poll_immediate};
-use lockkeeper::Error;
-use lockkeeper::simulation::{CallKind, Flavour, Matcher};
+use lockkeeper::simulation::{CallKind, Flavour, Matcher, SessionOptions};
+use lockkeeper::{Error, Keeper};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::site::Site;
+use super::site::{Process, Site};
 use crate::fixture::{secs, spawn};
 
-async fn fair_waiters(keeper: &lockkeeper::Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
+async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
     let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
     let waiters = Vec::from_iter(mutexes.map(|mutex| spawn(async move { mutex.lock().await.map(drop) })));
     sleep(secs(1)).await;
     waiters
+}
+
+/// A process whose watches lose each event, and do not notice.
+async fn without_events(site: &Site) -> Process {
+    let options = SessionOptions {
+        response_limit: secs(3_600),
+        ..SessionOptions::default()
+    };
+    let process = site.process_with(Keeper::builder(), options).await;
+    process.link.on(Matcher::signals()).black_hole();
+    process
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -35,10 +46,9 @@ async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
     let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process().await);
+    let (holder, other) = (site.process().await, without_events(&site).await);
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let mut waiters = fair_waiters(&other, 60).await;
-    let _silent = other.link.on(Matcher::signals()).black_hole();
     waiters.drain(..20).for_each(|waiter| waiter.abort());
     drop(held);
     for result in timeout(secs(40 * 35), join_all(waiters)).await.unwrap() {
@@ -61,11 +71,10 @@ async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
     let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process().await);
+    let (holder, other) = (site.process().await, without_events(&site).await);
     let (held, lock) = (holder.rwlock("a").write().await.unwrap(), other.rwlock("a"));
     let mut readers = join_all((0..100).map(|_| lock.read()));
     timeout(secs(1), &mut readers).await.unwrap_err();
-    let _silent = other.link.on(Matcher::signals()).black_hole();
     drop(held);
     assert!(timeout(secs(35), readers).await.unwrap().iter().all(Result::is_ok));
 }
