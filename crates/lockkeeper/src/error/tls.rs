@@ -7,7 +7,7 @@
     allow(dead_code, reason = "only a handshake finds most of them")
 )]
 pub(crate) enum TlsFault {
-    /// The server's certificate has no trusted issuer: it is self-signed, or from a private authority.
+    /// The server's certificate is neither listed as trusted, nor from an authority that is.
     UnknownIssuer,
     /// The server's certificate is for a different host name.
     WrongName,

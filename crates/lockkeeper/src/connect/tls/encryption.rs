@@ -11,7 +11,8 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::TlsSettings;
+use super::verifier::ServerVerifier;
+use super::{CertificateCheck, TlsSettings};
 use crate::connect::ServerStream;
 use crate::connect::url::invalid;
 use crate::engine::Cause;
@@ -43,47 +44,57 @@ impl TlsSettings {
     }
 
     fn config_with(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
-        let mut roots = RootCertStore::empty();
-        match &self.ca {
-            Some(ca) if roots.add_parsable_certificates(certificates(ca)?).0 == 0 => {
-                return Err(unusable(ca, "no valid certificate in PEM format"));
-            }
-            Some(_) => {}
-            #[cfg(feature = "postgres")]
-            None if self.certificate_check == super::CertificateCheck::None => {}
-            None => drop(roots.add_parsable_certificates(system_roots())),
+        let trusted = match &self.ca {
+            Some(ca) => certificates(ca)?,
+            None if self.certificate_check == CertificateCheck::None => Vec::new(),
+            None => system_roots(),
+        };
+        let (provider, mut roots) = (provider()?, RootCertStore::empty());
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        if let Some(ca) = self.ca.as_ref().filter(|_| roots.is_empty()) {
+            return Err(unusable(ca, "no valid certificate in PEM format"));
         }
-        let roots = Arc::new(roots);
-        let builder = ClientConfig::builder_with_provider(provider()?)
+        let verifier = ServerVerifier {
+            check: self.certificate_check,
+            trusted,
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
-            .with_root_certificates(Arc::clone(&roots));
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
             Some((certificate, file)) => {
                 // The parser's message may quote the key.
                 let key = PrivateKeyDer::from_pem_slice(&read(file)?);
                 let key = key.map_err(|_| unusable(file, "no private key in PEM format"))?;
                 let config = builder.with_client_auth_cert(certificates(certificate)?, key);
-                config.map_err(|error| unusable(certificate, &error.to_string()))?
+                config.map_err(|error| {
+                    let advice = version_advice(&error, "extendedKeyUsage=clientAuth");
+                    unusable(certificate, &advice.unwrap_or_else(|| error.to_string()))
+                })?
             }
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols.extend(self.alpn.map(Vec::from));
-        #[cfg(feature = "postgres")]
-        self.certificate_check.apply(&mut config, roots);
         Ok(config)
     }
 
     /// Converts an error of the stream to `server`. Returns `None` if it is not about TLS, such as a network failure.
     pub(crate) fn cause(&self, server: &str, error: &io::Error) -> Option<Cause> {
-        let fault = classify(error.get_ref()?.downcast_ref()?);
+        let error = error.get_ref()?.downcast_ref()?;
+        let fault = classify(error);
+        if let Some(advice) = version_advice(error, "subjectAltName=DNS:HOST") {
+            return Some(Cause::Tls(fault, format!("{server}: {advice}")));
+        }
         let remedy = match fault {
-            // rustls has no variant for this error.
-            _ if error.to_string().contains("UnsupportedCertVersion") => {
-                "issue the server's certificate again, as X.509 version 3"
+            TlsFault::UnknownIssuer => "list the server's certificate or its authority in tls-ca=FILE",
+            TlsFault::WrongName => {
+                "use a name from the certificate's subjectAltName as the host, or as tls-server-name=NAME; if it has \
+                 none, issue it again with one"
             }
-            TlsFault::UnknownIssuer => "trust the server's certificate authority with tls-ca=FILE",
-            TlsFault::WrongName => "use a host name from the server's certificate, or set tls-server-name=NAME",
             TlsFault::OutOfDate => "renew the server's certificate, or correct this machine's clock",
             TlsFault::NotTls => &self.plain_text_advice(),
             TlsFault::ClientCertificate => "set tls-cert=FILE and tls-key=FILE to a certificate that the server trusts",
@@ -119,6 +130,17 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 
 fn unusable(file: &Path, problem: &str) -> Error {
     invalid(format!("the TLS file {} cannot be used: {problem}", file.display()))
+}
+
+/// What to do if the error is about a certificate of X.509 version 1. Any extension makes OpenSSL write version 3.
+fn version_advice(error: &rustls::Error, extension: &str) -> Option<String> {
+    // rustls has no variant for this error.
+    error.to_string().contains("UnsupportedCertVersion").then(|| {
+        format!(
+            "the certificate has X.509 version 1; to sign it again as version 3, add `-extfile FILE` to \
+             `openssl x509 -req`, where FILE has the line {extension}"
+        )
+    })
 }
 
 fn classify(error: &rustls::Error) -> TlsFault {

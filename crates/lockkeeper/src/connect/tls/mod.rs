@@ -5,15 +5,22 @@
 
 #[cfg(feature = "tls-no-provider")]
 mod encryption;
-#[cfg(feature = "postgres")]
-mod lenient;
+#[cfg(feature = "tls-no-provider")]
+mod verifier;
 
 use std::path::PathBuf;
 
-#[cfg(feature = "postgres")]
-pub(crate) use self::lenient::CertificateCheck;
 use super::url::{UrlParameters, invalid, missing_feature};
 use crate::error::Error;
+
+/// What the client checks in the server's certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only `sslmode` asks for less"))]
+pub(crate) enum CertificateCheck {
+    None,
+    Issuer,
+    IssuerAndName,
+}
 
 /// The files and names for TLS.
 #[derive(Clone, Debug)]
@@ -22,7 +29,7 @@ use crate::error::Error;
     allow(dead_code, reason = "nothing is encrypted in this build")
 )]
 pub(crate) struct TlsSettings {
-    /// The certificate authorities to trust instead of the system's.
+    /// The certificates to trust instead of the system's: those of authorities, or the servers' own.
     pub(crate) ca: Option<PathBuf>,
     /// The client certificate and its key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
@@ -30,7 +37,6 @@ pub(crate) struct TlsSettings {
     pub(crate) server_name: Option<String>,
     /// The application protocol to announce in the handshake.
     pub(crate) alpn: Option<&'static str>,
-    #[cfg(feature = "postgres")]
     pub(crate) certificate_check: CertificateCheck,
     /// The store's URL scheme without TLS, for advice.
     plain_scheme: &'static str,
@@ -70,7 +76,6 @@ impl TlsSettings {
             identity: certificate.map(PathBuf::from).zip(key.map(PathBuf::from)),
             server_name: server_name.map(str::to_owned),
             alpn: None,
-            #[cfg(feature = "postgres")]
             certificate_check: CertificateCheck::IssuerAndName,
             plain_scheme,
         })

@@ -1,5 +1,6 @@
 //! One exact fault at a time, on real servers, sorted by back end.
 
+mod certificates;
 mod lost_replies;
 pub(crate) mod redis;
 pub(crate) mod session;

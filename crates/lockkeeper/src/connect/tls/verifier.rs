@@ -1,65 +1,50 @@
-//! The weaker checks of a certificate that libpq's `sslmode` can ask for.
-
-use std::sync::Arc;
+//! Verifies a server's certificate. Unlike rustls's own verifier, it accepts one that is itself listed as trusted.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-/// What the client checks in the server's certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CertificateCheck {
-    None,
-    Issuer,
-    IssuerAndName,
-}
+use super::CertificateCheck;
 
-impl CertificateCheck {
-    pub(super) fn apply(self, config: &mut ClientConfig, roots: Arc<RootCertStore>) {
-        if self != Self::IssuerAndName {
-            let verifier = LenientVerifier {
-                roots: (self == Self::Issuer).then_some(roots),
-                algorithms: config.crypto_provider().signature_verification_algorithms,
-            };
-            config.dangerous().set_certificate_verifier(Arc::new(verifier));
-        }
-    }
-}
-
-/// Accepts any name, and without `roots` any issuer. The server must still have the key, which channel binding needs.
+/// Whatever the check, the server must have the certificate's key, which channel binding needs.
 #[derive(Debug)]
-struct LenientVerifier {
-    roots: Option<Arc<RootCertStore>>,
-    algorithms: WebPkiSupportedAlgorithms,
+pub(super) struct ServerVerifier {
+    pub(super) check: CertificateCheck,
+    pub(super) trusted: Vec<CertificateDer<'static>>,
+    /// The same certificates, as authorities.
+    pub(super) roots: RootCertStore,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for LenientVerifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(roots) = &self.roots else {
+        if self.check == CertificateCheck::None {
             return Ok(ServerCertVerified::assertion());
-        };
-        // A self-signed certificate may be its own authority, which rustls would refuse in a chain.
-        let mut itself = RootCertStore::empty();
-        itself.add_parsable_certificates([certificate.clone()]);
-        if itself.roots.iter().any(|own| roots.roots.contains(own)) {
+        }
+        let parsed = ParsedCertificate::try_from(certificate);
+        // `openssl req -x509` marks its certificate as an authority, and no chain may start with one.
+        if self.trusted.contains(certificate) {
             check_dates(certificate, now)?;
         } else {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
+            let parsed = parsed.as_ref().map_err(Error::clone)?;
+            verify_server_cert_signed_by_trust_anchor(parsed, &self.roots, chain, now, self.algorithms.all)?;
+        }
+        if self.check == CertificateCheck::IssuerAndName {
+            verify_server_name(&parsed?, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -89,7 +74,7 @@ impl ServerCertVerifier for LenientVerifier {
     }
 }
 
-impl LenientVerifier {
+impl ServerVerifier {
     /// PostgreSQL's manual makes certificates of X.509 version 1, which rustls reads only as trust anchors.
     fn verify_by_key(
         &self,

@@ -1,0 +1,144 @@
+//! Certificates as `openssl` makes them, on every store.
+
+use std::any::Any;
+use std::fs::read_to_string;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use lockkeeper::{Error, Keeper};
+use lockkeeper_testkit::{Authority, Ensemble, Identity, Need, PostgresServer, RedisServer, Store, needs};
+
+/// Runs a script in the folder of `identity`, with its certificate in `$CERT` and its key in `$KEY`.
+fn run_for(identity: &Identity, script: &str) {
+    let mut shell = Command::new("sh");
+    shell.env("CERT", identity.certificate()).env("KEY", identity.key());
+    shell.current_dir(identity.key().parent().unwrap());
+    let output = shell.args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+/// OpenSSL marks such a certificate as an authority, which rustls refuses from a server.
+fn self_signed(options: &str) -> Identity {
+    let identity = Identity::self_signed(&[]);
+    let request = format!("openssl req -x509 -key $KEY -out $CERT -subj /CN=store.test {options}");
+    run_for(&identity, &request);
+    identity
+}
+
+const NAME: &str = "-addext subjectAltName=DNS:store.test";
+
+/// A server that presents `identity`, and a URL to which parameters can be appended.
+async fn serve(scheme: &str, identity: &Identity) -> Option<(Box<dyn Any + Send>, String)> {
+    let authority = Authority::new();
+    let url = |address: SocketAddr| format!("{scheme}://{address}?connect-limit=20s");
+    match scheme {
+        "rediss" if Need::Tls.is_available() => {
+            let builder = RedisServer::builder().config("tls-auth-clients", "no");
+            let server = builder.tls(identity, &authority).start();
+            let url = url(server.tls_address());
+            Some((Box::new((server, authority)), url))
+        }
+        "rediss" => None,
+        "postgres" => {
+            let server = PostgresServer::builder().tls(identity, &authority).start().await;
+            let url = url(server.address()) + "&user=postgres&sslmode=verify-full";
+            Some((Box::new(server), url))
+        }
+        _ => {
+            let store = if scheme == "etcds" {
+                Store::Etcd
+            } else {
+                Store::ZooKeeper
+            };
+            let ensemble = Ensemble::builder(store).tls(identity, &authority).start().await;
+            let url = url(ensemble.address(0));
+            Some((Box::new((ensemble, authority)), url))
+        }
+    }
+}
+
+async fn lock_at(url: &str) -> Result<(), Error> {
+    let keeper = Keeper::connect(url).await?;
+    keeper.mutex("a").lock().await?.unlock().await.map(drop)
+}
+
+fn listing(url: &str, identity: &Identity, name: &str) -> String {
+    let parameter = if url.starts_with("postgres") {
+        "sslrootcert"
+    } else {
+        "tls-ca"
+    };
+    let file = identity.certificate().display();
+    format!("{url}&{parameter}={file}&tls-server-name={name}")
+}
+
+/// Returns the error's message.
+async fn assert_fault(url: &str, expected: &str) -> String {
+    let error = lock_at(url).await.unwrap_err();
+    assert!(
+        matches!(error, Error::Tls { fault, .. } if fault == expected),
+        "{error:?}"
+    );
+    error.to_string()
+}
+
+#[test(stores = ["rediss", "etcds", "zookeepers", "postgres"], multi_thread)]
+async fn a_listed_certificate_is_trusted_for_its_own_names(scheme: &'static str) {
+    needs!(Need::OpenSsl);
+    let identity = self_signed(NAME);
+    let Some((_server, url)) = serve(scheme, &identity).await else {
+        return;
+    };
+    lock_at(&listing(&url, &identity, "store.test")).await.unwrap();
+    assert_fault(&listing(&url, &identity, "other.test"), "wrong name").await;
+    assert_fault(&listing(&url, &self_signed(NAME), "store.test"), "unknown issuer").await;
+}
+
+#[test(stores, multi_thread)]
+async fn a_listed_certificate_still_expires() {
+    let identity = Authority::new().issue_expired(&["store.test"]);
+    if let Some((_server, url)) = serve("rediss", &identity).await {
+        assert_fault(&listing(&url, &identity, "store.test"), "out of date").await;
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn a_certificate_with_only_a_common_name_gets_advice() {
+    needs!(Need::OpenSsl);
+    let identity = self_signed("");
+    if let Some((_server, url)) = serve("rediss", &identity).await {
+        let message = assert_fault(&listing(&url, &identity, "store.test"), "wrong name").await;
+        assert!(message.contains("subjectAltName"), "{message}");
+    }
+}
+
+/// Before version 3.2, OpenSSL signs certificates of X.509 version 1 by default.
+#[test(stores, multi_thread)]
+async fn the_advice_for_a_client_certificate_of_version_1_works() {
+    needs!(Need::OpenSsl);
+    needs!(Need::Tls);
+    let (issuer, authority, client) = (self_signed(NAME), Authority::new(), Identity::self_signed(&[]));
+    let (ca, ca_key) = (issuer.certificate().display(), issuer.key().display());
+    let sign = format!("openssl x509 -req -in request -CA {ca} -CAkey {ca_key} -set_serial 1 -text -out $CERT");
+    let request = "openssl req -new -key $KEY -subj /CN=shop -out request";
+    run_for(&client, &format!("{request}; {sign}"));
+    std::fs::copy(issuer.certificate(), authority.file()).unwrap();
+    let server = RedisServer::builder().tls(&issuer, &authority).start();
+    let url = format!(
+        "rediss://{}?connect-limit=20s&{}",
+        server.tls_address(),
+        client.parameters()
+    );
+    let url = listing(&url, &issuer, "store.test");
+
+    if read_to_string(client.certificate()).unwrap().contains("Version: 1") {
+        let message = Keeper::connect(&url).await.unwrap_err().to_string();
+        assert!(
+            message.contains("version 1") && message.contains("-extfile"),
+            "{message}"
+        );
+        let line = message.split(' ').next_back().unwrap();
+        run_for(&client, &format!("echo {line} >FILE; {sign} -extfile FILE"));
+    }
+    lock_at(&url).await.unwrap();
+}
