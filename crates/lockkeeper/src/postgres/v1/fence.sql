@@ -46,8 +46,12 @@ DECLARE
     idle_limit interval := current_setting('idle_in_transaction_session_timeout');
     is_current boolean;
 BEGIN
-    IF name IS NULL OR token IS NULL OR (idle_limit_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, a token, and an idle limit of at least 1 ms';
+    IF (token BETWEEN 1 AND 9007199254740991) IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = format(
+            '%s is not a fencing token, which lies between 1 and 2^53 - 1; pass the token of the exclusive lock "%s"',
+            coalesce(token::text, 'NULL'), name);
+    ELSIF name IS NULL OR (idle_limit_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, and an idle limit of at least 1 ms';
     END IF;
     IF idle_limit = '0' OR idle_limit > idle_limit_ms * interval '1 ms' THEN
         PERFORM set_config('idle_in_transaction_session_timeout', idle_limit_ms::text, true);

@@ -44,11 +44,28 @@ async fn a_lower_token_is_refused_once_a_higher_one_has_committed() {
     client.sql("SELECT fence('a', 5), fence('a', 5), fence('b', 1)").await;
     let code = attempt(&client, "SELECT fence('a', 4)").await.unwrap_err();
     assert!(is_stale(&code), "{code}");
-    // A missing token must not pass for a fenced transaction.
-    for arguments in ["'a', NULL", "NULL, 6", "'a', 6, 0", "'a', 6, NULL"] {
+    for arguments in ["NULL, 6", "'a', 6, 0", "'a', 6, NULL"] {
         let result = attempt(&client, &format!("SELECT fence({arguments})")).await;
         assert_eq!(result, Err("22023".to_owned()), "{arguments}");
     }
+}
+
+/// A constant would pass again and again, and a huge number would block the name for good.
+#[test(wire, multi_thread)]
+async fn a_value_that_cannot_be_a_token_is_rejected() {
+    let client = client(&installed().await).await;
+    for value in ["NULL", "0", "-1", "9007199254740992", "9223372036854775807"] {
+        let error = client
+            .try_sql(&format!("SELECT fence('a', {value})"))
+            .await
+            .unwrap_err();
+        assert_eq!(error.code, "22023", "{error:?}");
+        assert!(
+            error.message.contains(&format!("{value} is not a fencing token")),
+            "{error:?}"
+        );
+    }
+    client.sql("SELECT fence('a', 1), fence('a', 9007199254740991)").await;
 }
 
 #[test(stores, multi_thread)]
@@ -77,7 +94,7 @@ async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
     let site = installed().await;
     join_all((0..4).map(async |_| {
         let client = client(&site).await;
-        for token in 0..25 {
+        for token in 1..=25 {
             // untimed: the pause only gives a second transaction the time to overlap.
             let pause = "pg_sleep(0.002)";
             let write = format!("INSERT INTO writes SELECT {token}, (SELECT count(*) FROM writes) FROM {pause}");
@@ -140,7 +157,7 @@ async fn pruning_lets_no_stale_token_pass() {
     // Its snapshot has neither the row nor the pruning.
     early.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     let rows = format!(
-        "SELECT fence('a', {OLD}), fence('counted', 7), fence('huge', {OLD} * 1000), fence('leader', {OLD} - 9);
+        "SELECT fence('a', {OLD}), fence('counted', 7), fence('huge', {OLD} * 5), fence('leader', {OLD} - 9);
         UPDATE fence SET used_at = now() - interval '2 days'; SELECT fence('leader', {OLD} - 9)"
     );
     client.sql(&rows).await;
