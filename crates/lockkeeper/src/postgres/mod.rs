@@ -24,7 +24,8 @@ pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
 /// The statement to run first in a transaction, with the lock's name (`text`) and its token (`bigint`).
 ///
 /// Fenced transactions of one name never overlap, and commit in the order of their tokens. The statement waits for an
-/// open one, and fails if one with a higher token has committed. [`is_stale`] recognises that error.
+/// open one, and fails if one with a higher token has committed. [`is_stale`] recognises that error. A value that
+/// cannot be a token, such as `NULL` or 0, fails with SQLSTATE 22023.
 ///
 /// The server ends a fenced transaction that is idle for 30 seconds, so that a frozen holder cannot block the next one.
 /// A third argument sets another limit, in milliseconds. For another schema than the default, write its name instead.
@@ -88,7 +89,7 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
         ))
 }
 
-/// The query for the versions of the schema with this valid name, and for whether the current role may trust it.
+/// The query for the versions of the schema with this valid name, and for whether this login may run its code.
 pub(crate) fn survey(name: &str) -> String {
     include_str!("survey.sql").replace("{name}", name)
 }

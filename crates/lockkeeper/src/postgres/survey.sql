@@ -1,57 +1,57 @@
--- What the catalog says about the schema and this role. It runs nothing in the schema.
+-- What the catalog says about the schema and this login. It runs nothing in the schema.
 WITH space AS (
     SELECT oid, nspowner, nspacl FROM pg_namespace WHERE nspname = '{name}'
 ), member AS (
+    -- Only this catalog has an index by schema.
     SELECT classid, objid FROM pg_depend WHERE refclassid = 'pg_namespace'::regclass AND refobjid = (SELECT oid FROM space)
-), relation AS (
-    SELECT oid, relname, relowner, relacl FROM pg_class
-    WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_class'::regclass))
-), routine AS (
-    SELECT proname, proowner FROM pg_proc WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_proc'::regclass))
-), author (role) AS (
-    -- The roles that can decide which code a call runs. 0 is PUBLIC.
-    SELECT nspowner FROM space
-    UNION SELECT grantee FROM space, aclexplode(nspacl) WHERE privilege_type = 'CREATE'
-    UNION SELECT proowner FROM routine
-    UNION SELECT relowner FROM relation
-    UNION SELECT grantee FROM relation, aclexplode(relacl) WHERE privilege_type IN ('TRIGGER', 'REFERENCES')
-    UNION SELECT typowner FROM pg_type WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_type'::regclass))
-    UNION SELECT coalesce((SELECT relowner FROM pg_class WHERE oid = tgconstrrelid), (SELECT proowner FROM pg_proc WHERE oid = tgfoid))
-    FROM pg_trigger WHERE tgrelid = ANY (ARRAY(SELECT oid FROM relation))
-), power AS (
-    -- The roles with rights beyond their grants. Those of the lowest rank only monitor or maintain the server.
-    SELECT oid, CASE
-        WHEN rolsuper THEN 4
-        WHEN rolcreaterole OR rolname ~ '^pg_.*_server_' THEN 3
-        WHEN rolbypassrls OR rolreplication OR rolname ~ '^pg_.*_all_data$' THEN 2
-        ELSE 1
-    END AS rank
-    FROM pg_roles WHERE rolsuper OR rolcreaterole OR rolbypassrls OR rolreplication
-        OR (rolname ~ '^pg_' AND rolname <> 'pg_database_owner')
-), caller AS (
-    SELECT coalesce(max(rank), 0) AS rank FROM power WHERE pg_has_role(session_user, oid, 'MEMBER')
-), lesser AS (
-    -- An author who would gain special rights if this role ran the schema's code.
-    SELECT min(pg_get_userbyid(role)::text) AS name FROM caller, (
-        SELECT CASE role WHEN 'pg_database_owner'::regrole
-            THEN (SELECT datdba FROM pg_database WHERE datname = current_database()) ELSE role END AS role
-        FROM author WHERE role <> 0
-    ) resolved
-    WHERE caller.rank > 0 AND NOT pg_has_role(role, session_user, 'MEMBER')
-        AND NOT EXISTS (SELECT FROM power WHERE rank >= greatest(caller.rank, 3) AND pg_has_role(role, oid, 'MEMBER'))
+), relations AS (
+    SELECT * FROM pg_class WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_class'::regclass))
+), routines AS (
+    SELECT * FROM pg_proc WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_proc'::regclass))
+), types AS (
+    SELECT * FROM pg_type WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_type'::regclass))
+), triggers AS (
+    SELECT * FROM pg_trigger WHERE tgrelid = ANY (ARRAY(SELECT oid FROM relations))
+), acls (acl) AS (
+    SELECT nspacl FROM space
+    UNION SELECT relacl FROM relations
+    UNION SELECT attacl FROM pg_attribute WHERE attrelid = ANY (ARRAY(SELECT oid FROM relations))
+), authors (role, reason) AS (
+    -- Who can have written code that a call runs. The role 0 is any role.
+    SELECT nspowner, 'owns the schema' FROM space
+    UNION SELECT relowner, 'owns a table' FROM relations
+    UNION SELECT proowner, 'owns a routine' FROM routines
+    UNION SELECT typowner, 'owns a type' FROM types
+    UNION SELECT grantee, 'was granted ' || privilege_type FROM acls, aclexplode(acl)
+        WHERE privilege_type IN ('CREATE', 'TRIGGER', 'REFERENCES')
+    -- Triggers and foreign keys outlive those grants, and do not record who made them.
+    UNION SELECT proowner, 'owns the function of a trigger' FROM triggers, pg_proc p WHERE p.oid = tgfoid
+    UNION SELECT 0, 'can have added a foreign key or a conditional trigger' FROM triggers
+        WHERE tgconstrrelid <> 0 OR tgqual IS NOT NULL
+), stranger AS (
+    -- One author who is neither a superuser nor this login.
+    SELECT role, coalesce('the role ' || quote_ident(rolname), 'any role') || ' ' || reason AS description
+    FROM authors LEFT JOIN pg_roles ON oid = CASE role
+        WHEN 'pg_database_owner'::regrole THEN (SELECT datdba FROM pg_database WHERE datname = current_database())
+        ELSE role
+    END
+    WHERE role = 0 OR NOT (rolsuper OR rolname = session_user)
+    ORDER BY role, reason LIMIT 1
+), special_roles AS (
+    -- Code can switch to every role of the login, so the current one does not matter.
+    SELECT rolsuper FROM pg_roles WHERE pg_has_role(session_user, oid, 'MEMBER') AND rolname <> 'pg_database_owner'
+        AND (rolsuper OR rolcreaterole OR rolbypassrls OR rolreplication OR starts_with(rolname, 'pg_'))
 )
-SELECT ARRAY(SELECT substr(proname, 9)::integer FROM routine WHERE proname ~ '^version_[0-9]{1,4}$' ORDER BY 1) AS versions,
+SELECT ARRAY(SELECT substr(proname, 9)::integer FROM routines WHERE proname ~ '^version_[0-9]{1,4}$' ORDER BY 1) AS versions,
     EXISTS (SELECT FROM space) AS has_schema,
-    EXISTS (SELECT FROM relation) AS has_tables,
-    CASE WHEN 0 IN (TABLE author) THEN
-        'every role may add code to the schema {name}; revoke CREATE, TRIGGER and REFERENCES there from PUBLIC'
-    WHEN rank > 1 THEN
-        'the role ' || quote_ident(name) || ' can change the code in the schema {name}, which would run with your special '
-        || 'rights, such as those of a superuser or of pg_read_all_data; connect as that role, or as one without them'
-    END AS distrust,
-    name IS NOT NULL AS is_privileged,
+    EXISTS (SELECT FROM relations) AS has_tables,
     EXISTS (
-        SELECT FROM space s, relation r
+        SELECT FROM space s, relations r
         WHERE relname = 'entry' AND has_schema_privilege(s.oid, 'USAGE') AND has_table_privilege(r.oid, 'UPDATE')
-    ) AS may_write
-FROM caller, lesser
+    ) AS may_write,
+    (SELECT description FROM stranger WHERE role = 0 OR EXISTS (TABLE special_roles)) AS risk,
+    (
+        SELECT 'a superuser runs no code that others can change, and in the schema {name} ' || description
+            || '; log in as an ordinary role, or revoke any grant of CREATE, TRIGGER and REFERENCES there'
+        FROM stranger WHERE true IN (TABLE special_roles)
+    ) AS distrust

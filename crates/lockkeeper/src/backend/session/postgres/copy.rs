@@ -40,6 +40,12 @@ const ENTRY: [(&str, Type); 12] = [
     ("since", Type::TIMESTAMPTZ),
 ];
 
+const PGPOOL_ADVICE: &str = "this role cannot read the locks through Pgpool-II; use the primary's own address";
+
+pub(super) fn is_pgpool_refusal(error: &StepError) -> bool {
+    matches!(&error.cause, Cause::Refused(_, detail) if detail.ends_with(PGPOOL_ADVICE))
+}
+
 /// After an error, the connection may still be in the transaction.
 pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<TableCopy, StepError> {
     let mut names = TableCopy::new();
@@ -48,8 +54,7 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     }
     // The driver sends COPY as a prepared statement, which crashes the serving process of Pgpool-II 4.3.
     if connection.is_pgpool().await? {
-        let advice = "this role cannot read the locks through Pgpool-II; use the primary's own address";
-        let detail = format!("{}: {advice}, or the application's role", connection.server);
+        let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
         return Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)));
     }
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::{CallKind, CallQueue};
 use super::config::PostgresConfig;
-use super::copy::TableCopy;
+use super::copy::{TableCopy, is_pgpool_refusal};
 use super::error::MUST_COPY;
 use super::listen::keep_listening;
 use super::pool::{ConnectionPool, random_id};
@@ -83,8 +83,11 @@ impl PostgresDatabase {
     /// Makes sure that this role has once read the tables, or found that there are none.
     pub(super) async fn reach(&self) -> Result<(), StepError> {
         if !self.is_reached.load(Ordering::Relaxed) {
-            self.names(None, "", "", 0).await?;
-            self.is_reached.store(true, Ordering::Relaxed);
+            match self.names(None, "", "", 0).await {
+                // A role that cannot look through Pgpool-II may still lock.
+                Err(error) if !is_pgpool_refusal(&error) => return Err(error),
+                _ => self.is_reached.store(true, Ordering::Relaxed),
+            }
         }
         Ok(())
     }

@@ -12,17 +12,20 @@ use super::{PostgresConfig, PostgresServers};
 use crate::connect::HostSearch;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
+use crate::postgres::survey;
 
 impl PostgresServers {
     pub(crate) fn config(&self) -> &PostgresConfig {
         &self.database.pool.search.config
     }
 
-    /// Runs a query on one host, which may be a standby. It has `$1` for the schema's name, and returns JSON.
+    /// Runs a query on one host, which may be a standby. It may use `$1` for the schema's name, and `{survey}`.
     pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, StepError> {
         let (options, name) = (&self.config().session.options, &self.config().schema);
         let connection = self.connect(std::slice::from_ref(host), ServerMode::Standby).await?;
-        let sql = sql.replace("$1", &format!("'{name}'::text"));
+        let sql = sql
+            .replace("$1", &format!("'{name}'::text"))
+            .replace("{survey}", &survey(name));
         let found = within(
             options.response_limit,
             &connection.server,

@@ -1,8 +1,7 @@
 //! Decides whether a call may run the schema's procedures, and installs them for a call that stores something.
 //!
-//! A procedure runs with the caller's rights, so a role that can change it gains those. An ordinary role loses nothing by
-//! that: a role that may create a schema can already capture its names, through `"$user"` in the search path. A role with
-//! special rights over data or roles runs only the code of administrators, and its own.
+//! A procedure runs with the caller's rights, so a role that can change it gains those. One rule follows: a superuser's
+//! login runs no code that another role can have written. Any other login may lock, and the doctor reports its risk.
 
 use serde::Deserialize;
 
@@ -18,7 +17,7 @@ const VERSION: usize = MIGRATIONS.len();
 /// What a call needs the schema for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SchemaUse {
-    /// A read without a session. It fails with [`MUST_COPY`] unless this role uses the procedures anyway.
+    /// A read without a session. It fails with [`MUST_COPY`] if this login may not lock, or would take a risk.
     Look,
     /// A call that concerns existing sessions or entries.
     Change,
@@ -31,10 +30,10 @@ pub(super) enum SchemaUse {
 pub(super) struct SchemaFacts {
     /// The versions of the clients that the schema serves, in ascending order.
     pub(super) versions: Vec<usize>,
-    /// Why this role must not run the schema's code.
+    /// Why this login, a superuser's, must not run the schema's code.
     pub(super) distrust: Option<String>,
-    /// Whether the role has a special right that an author of the schema lacks.
-    is_privileged: bool,
+    /// Who else can change that code, if it is every role, or if this login has rights beyond its grants.
+    risk: Option<String>,
     pub(super) may_write: bool,
 }
 
@@ -60,7 +59,7 @@ impl SchemaFacts {
 
     pub(super) fn allow(&self, purpose: SchemaUse, server: &str) -> Result<(), StepError> {
         match (purpose, &self.distrust) {
-            (SchemaUse::Look, None) if self.is_current() && self.may_write && !self.is_privileged => Ok(()),
+            (SchemaUse::Look, _) if self.is_current() && self.may_write && self.risk.is_none() => Ok(()),
             (SchemaUse::Look, _) => Err(MUST_COPY),
             (_, Some(why)) => Err(StepError::none(Cause::Refused(
                 Refusal::Permission,

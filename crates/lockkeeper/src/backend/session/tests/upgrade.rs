@@ -87,3 +87,28 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
         );
     }
 }
+
+/// The owner has `CREATEROLE`, as on a rented server, and has granted all rights to the application.
+#[test(stores, multi_thread)]
+async fn any_login_of_the_owner_upgrades_unless_it_is_a_superuser() {
+    let (server, name) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
+    let setup = format!(
+        "CREATE ROLE {name} CREATEROLE; CREATE ROLE {name}_app; CREATE ROLE {name}_deployer NOINHERIT IN ROLE {name};
+        CREATE SCHEMA AUTHORIZATION {name}; SET SESSION AUTHORIZATION {name}; {}
+        GRANT ALL ON ALL TABLES IN SCHEMA {name} TO {name}_app",
+        script(&name, &MIGRATIONS).unwrap()
+    );
+    server.sql(&setup).await;
+    let upgrade = script(&name, &[MIGRATIONS[0], &[VERSION_2]]).unwrap();
+    for (login, expected) in [
+        (name.clone(), Ok(())),
+        (format!("{name}_deployer"), Ok(())),
+        ("postgres".to_owned(), Err("LK003".to_owned())),
+    ] {
+        let statements = format!(
+            "BEGIN; SET SESSION AUTHORIZATION {login}; SET ROLE {name}; {upgrade} SELECT {name}.version_2(); ROLLBACK"
+        );
+        let result = server.client().await.try_sql(&statements).await;
+        assert_eq!(result.map(drop).map_err(|error| error.code), expected, "{login}");
+    }
+}

@@ -28,8 +28,8 @@ pub(super) struct PostgresFacts {
     pub(super) schema_versions: Option<(u32, u32)>,
     /// Up to ten other schemas in which Lockkeeper is installed.
     pub(super) other_schemas: Vec<String>,
-    /// Whether every role may create objects in the schema.
-    pub(super) is_open_to_all: bool,
+    /// Who else can change the schema's code, if it is every role, or if this login has rights beyond its grants.
+    pub(super) risk: Option<String>,
     /// The lock tables that have row security.
     pub(super) row_security: Vec<String>,
     /// Whether a subscriber is not connected. One that lacks a table connects only to fail again.

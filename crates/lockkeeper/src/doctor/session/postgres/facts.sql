@@ -1,7 +1,7 @@
 -- What the doctor knows about one server, as JSON. $1 is the name of Lockkeeper's schema.
 -- It reads only the catalog, so it runs no code that another role may have written.
 WITH ours AS (
-    SELECT oid, nspacl FROM pg_namespace WHERE nspname = $1
+    SELECT oid FROM pg_namespace WHERE nspname = $1
 ), lock_tables AS (
     SELECT c.oid, relname, relrowsecurity FROM pg_class c JOIN ours ON ours.oid = relnamespace
     WHERE relname IN ('session', 'entry', 'record', 'counter')
@@ -53,7 +53,7 @@ SELECT json_build_object(
     'schema', $1,
     'schema_versions', (SELECT json_build_array(version, oldest_client) FROM installed WHERE nspname = $1),
     'other_schemas', ARRAY(SELECT nspname FROM installed WHERE nspname <> $1 ORDER BY oid LIMIT 10),
-    'is_open_to_all', EXISTS (SELECT FROM ours, aclexplode(nspacl) WHERE grantee = 0 AND privilege_type = 'CREATE'),
+    'risk', (SELECT risk FROM ({survey}) survey),
     'row_security', ARRAY(SELECT relname FROM lock_tables WHERE relrowsecurity ORDER BY 1),
     'has_absent_subscriber', EXISTS (
         SELECT FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database() AND NOT active

@@ -71,14 +71,14 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
             .why("Locks work, but this role cannot fence its transactions.")
             .remedy("GRANT EXECUTE ON FUNCTION lockkeeper.fence TO the role.");
     }
-    if facts.is_open_to_all {
-        out.add(
-            Serious,
-            "open-schema",
-            &format!("every role may create objects in the schema {}", facts.schema),
-        )
-        .why("Any role could make a keeper run its code, so keepers refuse the schema.")
-        .remedy("Revoke CREATE on the schema from PUBLIC, and check who owns the objects in it.");
+    if let Some(risk) = &facts.risk {
+        let found = format!("others can change the code in the schema {}: {risk}", facts.schema);
+        out.add(Warning, "foreign-code", &found)
+            .why("Locking runs that code with all rights of this login, such as CREATEROLE or pg_read_all_data.")
+            .remedy(
+                "Unless you trust them with those rights, lock with a role that has none to lose, or revoke their \
+                 CREATE, TRIGGER and REFERENCES there.",
+            );
     }
     if !facts.row_security.is_empty() {
         let found = format!("row security is enabled on {}", facts.row_security.join(", "));

@@ -13,6 +13,7 @@ mod installing;
 mod looking;
 mod roles;
 mod schema;
+mod teams;
 mod tenants;
 mod watches;
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
 use lockkeeper::{HoldState, Refusal};
-use lockkeeper_testkit::{PostgresServer, wait_until};
+use lockkeeper_testkit::{PostgresServer, wait_until, with_parameters};
 use tokio::time::sleep;
 
 use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look, look_at, url_for};
-use super::{HOUR, PATIENCE, assert_refused, enqueue, lock, quiet, try_connect};
+use super::{HOUR, PATIENCE, assert_refused, enqueue, lock, quiet, try_connect, try_start};
 use crate::fixture::soon;
 
 /// The log keeps the alarm after a rollback, and in a read-only transaction. The planner calls an immutable function
@@ -18,11 +18,14 @@ const ALARM: &str = "CREATE FUNCTION public.alarm() RETURNS boolean IMMUTABLE LA
     CREATE FUNCTION public.alarm_trigger() RETURNS trigger LANGUAGE plpgsql
         AS $$ BEGIN PERFORM public.alarm(); RETURN NULL; END $$";
 
+/// May create roles, and use the schema's procedures.
+const MANAGER: &str = "manager";
+
 impl Database {
     #[track_caller]
     fn assert_no_alarm(&self, during: &str) {
         let log = self.server.log();
-        for role in [SUPERUSER, READER] {
+        for role in [SUPERUSER, READER, MANAGER] {
             if let Some(start) = log.find(&format!("planted code ran as {role}")) {
                 panic!("{during}: {:.900}", &log[start..]);
             }
@@ -94,8 +97,12 @@ async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
     database.sql_as(author, ALARM).await;
     database.sql_as(author, &plant.statements()).await;
 
-    let (superuser, reader) = (database.url(SUPERUSER), database.url(READER));
-    let looks = [look(&early).await, look_at(&superuser).await, look_at(&reader).await];
+    let manager = format!("CREATE USER {MANAGER} CREATEROLE IN ROLE {author}");
+    database.admin.sql(&manager).await;
+    let mut looks = vec![look(&early).await];
+    for role in [SUPERUSER, READER, MANAGER] {
+        looks.push(look_at(&database.url(role)).await);
+    }
     database.assert_no_alarm("looking");
     let may_fail = matches!(plant, Plant::Views | Plant::Policies);
     for seen in looks.as_flattened() {
@@ -131,33 +138,111 @@ async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
 }
 
 #[test(stores, multi_thread)]
-async fn an_administrator_locks_in_no_schema_that_a_lesser_role_can_change() {
+async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
     let database = Database::start().await;
     let install = schema(DEFAULT_SCHEMA).unwrap();
-    let manager = format!("CREATE ROLE manager LOGIN CREATEROLE IN ROLE {OWNER}; GRANT {OWNER} TO {READER}");
-    database.admin.sql(&manager).await;
     for (first, change) in [
-        ("", "CREATE SCHEMA lockkeeper AUTHORIZATION"),
-        (&install, "GRANT CREATE ON SCHEMA lockkeeper TO"),
-        (&install, "GRANT TRIGGER ON lockkeeper.entry TO"),
-        (&install, "ALTER TABLE lockkeeper.counter OWNER TO"),
-        (&install, "ALTER PROCEDURE lockkeeper.perform_v1 OWNER TO"),
+        ("", "CREATE SCHEMA lockkeeper AUTHORIZATION @"),
+        (&install, "ALTER SCHEMA lockkeeper OWNER TO pg_database_owner"),
+        (&install, "ALTER TABLE lockkeeper.counter OWNER TO @"),
+        (&install, "ALTER PROCEDURE lockkeeper.perform_v1 OWNER TO @"),
+        (&install, "ALTER TYPE lockkeeper.outcome OWNER TO @"),
+        (&install, "GRANT CREATE ON SCHEMA lockkeeper TO @"),
+        (&install, "GRANT TRIGGER ON lockkeeper.entry TO @"),
+        (&install, "GRANT REFERENCES ON lockkeeper.session TO @"),
+        (&install, "GRANT REFERENCES (id) ON lockkeeper.session TO @"),
     ] {
-        println!("{change} {OWNER}");
-        database.admin.sql(&format!("{first} {change} {OWNER}")).await;
-        for role in [SUPERUSER, "manager", READER] {
-            assert_refused(database.lock_as(role, "a").await, Refusal::Permission, "");
-        }
+        println!("{change}");
+        database
+            .admin
+            .sql(&(first.to_owned() + &change.replace('@', OWNER)))
+            .await;
+        assert_refused(database.lock_as(SUPERUSER, "a").await, Refusal::Permission, OWNER);
         database.admin.sql("DROP SCHEMA lockkeeper CASCADE").await;
     }
 }
 
 #[test(stores, multi_thread)]
-async fn no_role_locks_in_a_schema_in_which_all_may_create() {
+async fn a_superuser_locks_again_after_the_advised_revocation() {
     let database = Database::start().await;
-    database.sql_as(OWNER, &schema(DEFAULT_SCHEMA).unwrap()).await;
-    database.admin.sql("GRANT CREATE ON SCHEMA lockkeeper TO PUBLIC").await;
-    assert_refused(database.lock_as(OWNER, "a").await, Refusal::Permission, "");
+    database.admin.sql(&schema(DEFAULT_SCHEMA).unwrap()).await;
+    for role in [OWNER, "PUBLIC"] {
+        let (tables, schema) = ("ON ALL TABLES IN SCHEMA lockkeeper", "ON SCHEMA lockkeeper");
+        let grant = format!("GRANT ALL {tables} TO {role}; GRANT ALL {schema} TO {role}");
+        database.admin.sql(&grant).await;
+        let refused = database.lock_as(SUPERUSER, "a").await;
+        assert_refused(refused, Refusal::Permission, "CREATE, TRIGGER and REFERENCES");
+        let revoke = format!("REVOKE TRIGGER, REFERENCES {tables} FROM {role}; REVOKE CREATE {schema} FROM {role}");
+        database.admin.sql(&revoke).await;
+        database.lock_as(SUPERUSER, "a").await.unwrap().unlock().await.unwrap();
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
+    let database = Database::start().await;
+    database.sql_as(OWNER, ALARM).await;
+    for plant in [
+        "CREATE TRIGGER planted BEFORE INSERT ON lockkeeper.entry EXECUTE FUNCTION public.alarm_trigger()",
+        "CREATE TRIGGER planted BEFORE UPDATE ON lockkeeper.counter FOR EACH ROW WHEN (public.alarm())
+            EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+        "CREATE CONSTRAINT TRIGGER planted AFTER INSERT ON lockkeeper.entry FROM lockkeeper.session FOR EACH ROW
+            EXECUTE FUNCTION public.alarm_trigger()",
+        "CREATE TABLE public.follower (id bigint REFERENCES lockkeeper.session ON DELETE CASCADE);
+            CREATE TRIGGER planted AFTER DELETE ON public.follower EXECUTE FUNCTION public.alarm_trigger()",
+        "CREATE FUNCTION lockkeeper.is_isolated(planted integer DEFAULT 0) RETURNS boolean RETURN public.alarm()",
+    ] {
+        println!("{plant}");
+        let rights = |verb, to| {
+            format!(
+                "{verb} ALL ON SCHEMA lockkeeper {to} {OWNER}; {verb} ALL ON ALL TABLES IN SCHEMA lockkeeper {to} {OWNER}"
+            )
+        };
+        database.admin.sql(&schema(DEFAULT_SCHEMA).unwrap()).await;
+        database.admin.sql(&rights("GRANT", "TO")).await;
+        database.sql_as(OWNER, plant).await;
+        database.admin.sql(&rights("REVOKE", "FROM")).await;
+        let locked = try_start(&database.url(SUPERUSER)).await;
+        database.assert_no_alarm("locking");
+        assert_refused(locked, Refusal::Permission, "superuser");
+        database.admin.sql("DROP SCHEMA lockkeeper CASCADE").await;
+    }
+}
+
+/// Planted code could reset the role, or take that of a superuser.
+#[test(stores, multi_thread)]
+async fn a_superusers_login_is_refused_whatever_role_it_takes() {
+    let database = Database::start().await;
+    for statements in [ALARM, &schema(DEFAULT_SCHEMA).unwrap(), &Plant::Functions.statements()] {
+        database.sql_as(OWNER, statements).await;
+    }
+    let member = format!("CREATE USER {MANAGER} NOINHERIT IN ROLE {SUPERUSER}, {OWNER}");
+    database.admin.sql(&member).await;
+    let try_with = async |login, parameter: &str| {
+        let url = with_parameters(&database.url(login), parameter);
+        let (seen, locked) = (look_at(&url).await, try_start(&url).await);
+        database.assert_no_alarm(parameter);
+        assert_eq!(seen, FREE, "{url}");
+        assert_refused(locked, Refusal::Permission, "superuser");
+    };
+    try_with(SUPERUSER, &format!("options[role]={OWNER}")).await;
+    try_with(SUPERUSER, &format!("options[session_authorization]={OWNER}")).await;
+    try_with(MANAGER, &format!("options[role]={OWNER}")).await;
+    try_with(MANAGER, &format!("options[role]={SUPERUSER}")).await;
+    let by_default = format!("ALTER DATABASE postgres SET role = {OWNER}");
+    database.sql_as(OWNER, &by_default).await;
+    try_with(SUPERUSER, "application_name=default").await;
+}
+
+#[test(stores, multi_thread)]
+async fn no_role_looks_with_code_that_any_role_can_change() {
+    let database = Database::start().await;
+    let open = "GRANT CREATE ON SCHEMA lockkeeper TO PUBLIC";
+    let install = schema(DEFAULT_SCHEMA).unwrap();
+    for statements in [ALARM, &install, &Plant::Functions.statements(), open] {
+        database.sql_as(OWNER, statements).await;
+    }
+    assert_eq!(look_at(&database.url(OWNER)).await, FREE);
 }
 
 /// The owner of a database sets the search path of all its users.
