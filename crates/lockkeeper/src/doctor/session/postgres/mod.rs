@@ -35,7 +35,8 @@ const SYNCHRONOUS: Guarantee = Guarantee {
     id: "P13",
     deployment: "PostgreSQL with a synchronous standby",
     promise: "a lock is exclusive until the guard's deadline, and tokens increase, even across a failover",
-    breaks: "the promotion of a standby that has not confirmed every commit, or clocks that differ between the servers",
+    breaks: "the promotion of a standby that has not confirmed every commit, an old primary that runs again before it \
+        is a standby, or clocks that differ between the servers",
 };
 
 /// Returns the diagnosis of the primary, followed by those of the other hosts in the URL.
@@ -95,7 +96,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
     if primaries > 1 {
         out.add(Warning, "several-primaries", "several hosts in the URL accept writes")
             .why("Unless they lead to one server, clients that connect to different ones do not exclude each other.")
-            .remedy("Name only one primary and its standbys, and stop a deposed primary.");
+            .remedy("Name only one primary and its standbys. Keep an old primary down until it is a standby.");
     }
     let found = format!("the server has {}", counted(standbys as u64, "standby"));
     match (facts.is_synchronous, standbys) {
@@ -103,7 +104,10 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
         (false, _) => {
             out.add(Warning, "asynchronous-standby", &format!("{found}, and waits for none"))
                 .why("A failover can lose a lock, which is then granted twice.")
-                .remedy("Set synchronous_standby_names, or call lockkeeper.fence in the transactions under a lock.");
+                .remedy(
+                    "Set synchronous_standby_names, or call lockkeeper.fence in the transactions under a lock. Either \
+                     way, keep an old primary down until it is a standby.",
+                );
             return ASYNCHRONOUS;
         }
         (true, _) if !facts.is_confirmed => out
@@ -113,12 +117,18 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
                 "the server waits for a synchronous standby, and has none",
             )
             .why("No lock can be acquired or renewed.")
-            .remedy("Start the standby, or correct its name in synchronous_standby_names. If it was promoted, stop this server."),
+            .remedy(
+                "Start the standby, or correct its name in synchronous_standby_names. If it was promoted, keep this \
+                 server down until it is a standby.",
+            ),
         (true, ..=1) => {}
         (true, _) => out
             .add(Note, "several-standbys", &found)
-            .why("A failover gives two holders if it promotes one that has not confirmed every commit.")
-            .remedy("Let the failover tool promote only a synchronous standby."),
+            .why(
+                "A failover gives two holders if it promotes one that has not confirmed every commit, or if the old \
+                 primary restarts and finds another.",
+            )
+            .remedy("Promote only a synchronous standby, and keep the old primary down until it is a standby."),
     }
     SYNCHRONOUS
 }

@@ -49,6 +49,7 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
         (promise(&diagnoses), found(&diagnoses, "asynchronous-standby")),
         ("P13", None)
     );
+    assert!(diagnoses[0].guarantee.unwrap().breaks.contains("old primary"));
     assert_eq!(diagnoses[0].server, primary.address().to_string());
     assert!(diagnoses[1].version.ends_with("standby"), "{diagnoses:#?}");
 
@@ -216,7 +217,7 @@ async fn it_reports_what_an_administrator_should_change() {
     let diagnoses = diagnose(&with_parameters(&site.url(), &format!("user={role}")), None).await;
     assert_found(&diagnoses, "few-connections", "of the 3 connections");
     assert_found(&diagnoses, "log-volume", "log_min_duration_statement = 0");
-    assert_found(&diagnoses, "open-schema", role);
+    assert_found(&diagnoses, "foreign-code", "any role");
     assert_found(&diagnoses, "row-security", "entry");
     assert_found(&diagnoses, "large-fence", "200000 rows");
     assert!(
