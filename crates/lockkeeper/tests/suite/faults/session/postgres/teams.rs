@@ -49,7 +49,8 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
         database.sql_as(OWNER, &format!("GRANT ALL ON {grant}")).await;
         let disconnect = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename";
         database.admin.sql(&format!("{disconnect} = '{OWNER}'")).await;
-        drop(database.lock_as(OWNER, "b").await.expect(&grant));
+        let second = database.lock_as(OWNER, "b").await.expect(&grant);
+        second.unlock().await.unwrap();
         wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
         assert!(is_busy(&database.keeper(OWNER).await, "a").await, "two holders");
         assert_eq!((guard.state(), look(&keeper).await), (HoldState::Held, HELD));
