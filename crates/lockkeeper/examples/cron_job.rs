@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use croner::Cron;
-use lockkeeper::{Error, JobRun, Keeper};
+use lockkeeper::{Error, Keeper};
 
 /// Every second. Five fields work as in a crontab, such as `30 9,17 * * MON-FRI`.
 const SCHEDULE: &str = "* * * * * *";
@@ -22,10 +22,13 @@ async fn machine(keeper: &Keeper, host: &str, schedule: &Cron, start: DateTime<U
         // Each occurrence has its own name. It stays reserved for a minute, which covers machines that are late.
         let name = format!("report:{}", due.timestamp());
         let job = keeper.job_lock(name).at_least(Duration::from_secs(60));
-        let report = |_hold| async { println!("{due}: {host} writes the report") };
+        let report = async |_hold| {
+            println!("{due}: {host} writes the report");
+            Ok::<_, Error>(())
+        };
         match job.run(report).await? {
-            JobRun::Started(()) => runs += 1,
-            JobRun::Skipped => println!("{due}: {host} skips it"),
+            Some(()) => runs += 1,
+            None => println!("{due}: {host} skips it"),
         }
     }
     Ok(runs)

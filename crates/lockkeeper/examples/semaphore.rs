@@ -11,12 +11,13 @@ use tokio::task::JoinSet;
 const LIMIT: u32 = 3;
 static IN_PROGRESS: AtomicU32 = AtomicU32::new(0);
 
-async fn call_partner(caller: u32) {
+async fn call_partner(caller: u32) -> Result<(), Error> {
     let calls = IN_PROGRESS.fetch_add(1, Ordering::SeqCst) + 1;
     assert!(calls <= LIMIT);
     println!("caller {caller} starts, {calls} in progress");
     tokio::time::sleep(Duration::from_millis(200)).await;
     IN_PROGRESS.fetch_sub(1, Ordering::SeqCst);
+    Ok(())
 }
 
 #[tokio::main]
@@ -29,15 +30,14 @@ async fn main() -> Result<(), Error> {
     let semaphore = keeper
         .semaphore("partner-api")
         .permits(LIMIT)
-        .wait(Duration::from_secs(30));
+        .max_wait(Duration::from_secs(30));
 
     let mut callers = JoinSet::new();
     for caller in 1..=9 {
         let semaphore = semaphore.clone();
         callers.spawn(async move {
             // If the process crashes, the permit returns when its lease expires.
-            let permit = semaphore.acquire().await?;
-            permit.run(|_hold| call_partner(caller)).await
+            semaphore.run(|_hold| call_partner(caller)).await
         });
     }
     callers.join_all().await.into_iter().collect()

@@ -22,7 +22,7 @@ async fn number_orders(ids: AnyMutex) -> Result<Vec<u128>, Error> {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             numbers.push(now.as_millis() << ID_BITS | id);
         }
-        numbers
+        Ok(numbers)
     })
     .await
 }
@@ -34,7 +34,7 @@ async fn main() -> Result<(), Error> {
         Err(_) => Keeper::embedded(),
     };
     let names = (0..1 << ID_BITS).map(|id| format!("worker:{id}"));
-    let ids = keeper.any_mutex(names).wait(Duration::from_secs(30));
+    let ids = keeper.any_mutex(names).max_wait(Duration::from_secs(30));
 
     let workers: JoinSet<_> = (0..8).map(|_| number_orders(ids.clone())).collect();
     let mut numbers = HashSet::new();

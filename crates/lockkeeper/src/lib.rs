@@ -11,7 +11,7 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Error> {
 //! let keeper = Keeper::embedded(); // or Keeper::connect("redis://127.0.0.1:6379").await?
-//! let mutex = keeper.mutex("order:1001").wait(Duration::from_secs(5));
+//! let mutex = keeper.mutex("order:1001").max_wait(Duration::from_secs(5));
 //!
 //! // The lock is renewed in the background for as long as the guard exists.
 //! let guard = mutex.lock().await?;
@@ -64,7 +64,7 @@
 //!   [`MutexGuard::lost`] and [`Mutex::run`], which cancels the work.
 //! - **Each exclusive guard has a [fencing token](Token)** that rises with every grant.
 //! - **You can drop any future or guard at any time.** At worst, the lock stays until its lease expires.
-//! - **A call returns within its [time limit](Mutex::wait)**, even if the server is frozen or down.
+//! - **A call returns within its [time limit](Mutex::max_wait)**, even if the server is frozen or down.
 //! - **Errors are specific.** Busy, unreachable, refused and lost are different [errors](Error), and each says whether
 //!   the call may have taken effect.
 //!
@@ -125,7 +125,7 @@ pub use connect::credentials::Credentials;
 #[cfg(feature = "doctor")]
 pub use doctor::report::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
 pub use engine::{Holder, Inspection, Layout};
-pub use error::{Effect, Error, LossReason, NodeOutcome, Refusal};
+pub use error::{Effect, Error, InvalidInput, LossReason, NodeOutcome, Refusal, TlsFault};
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, ManualClock, Scan, Stats, StoreUrl};
 pub use object::*;
 pub use service::hold::{HoldState, Unlocked};

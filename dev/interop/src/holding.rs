@@ -64,7 +64,7 @@ impl Kind {
             ($handle:expr) => {{
                 let handle = $handle.lease(lease);
                 match wait {
-                    Some(wait) => handle.wait(wait),
+                    Some(wait) => handle.max_wait(wait),
                     None => handle,
                 }
             }};
@@ -80,7 +80,7 @@ impl Kind {
             Self::Count => {
                 let semaphore = keeper.counting_semaphore(name);
                 match wait {
-                    Some(wait) => semaphore.clone().wait(wait).acquire(1).await?,
+                    Some(wait) => semaphore.clone().max_wait(wait).acquire(1).await?,
                     None => semaphore.acquire(1).await?,
                 }
                 Hold::Count(Box::new(semaphore))

@@ -9,47 +9,48 @@ use rslock::LockManager;
 use tokio::net::TcpStream;
 use tokio_postgres::{Client, Config, NoTls};
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-async fn with_rslock(locks: &LockManager, work: impl Future) -> Result<(), Failure> {
+async fn with_rslock(locks: &LockManager, work: impl Future<Output = Outcome>) -> Outcome {
     let lock = locks.lock("order:1", Duration::from_secs(30)).await?;
-    work.await;
+    let outcome = work.await;
     locks.unlock(&lock).await;
-    Ok(())
+    outcome
 }
 
-async fn connect(url: &str) -> Result<Keeper, Failure> {
-    Ok(Keeper::builder().layout(Layout::Plain).connect(url).await?)
+fn connect(url: &str) -> Outcome<Keeper> {
+    Ok(Keeper::builder().layout(Layout::Plain).connect_lazy(url)?)
 }
 
-async fn with_lockkeeper(keeper: &Keeper, work: impl Future) -> Result<(), Failure> {
-    keeper.mutex("order:1").run(|_| work).await?;
-    Ok(())
+async fn with_lockkeeper(keeper: &Keeper, work: impl Future<Output = Outcome> + Send + 'static) -> Outcome {
+    keeper.mutex("order:1").carry(|_| work).await
 }
 
-async fn set_nx(redis: &mut MultiplexedConnection, value: &str) -> Result<bool, Failure> {
+async fn set_nx(redis: &mut MultiplexedConnection, value: &str) -> Outcome<bool> {
     let arguments = ["order:1", value, "NX", "PX", "30000"];
     Ok(redis::cmd("SET").arg(&arguments).query_async(redis).await?)
 }
 
-async fn with_both(keeper: &Keeper, client: &mut Client, work: impl Future) -> Result<(), Failure> {
+async fn with_both(keeper: &Keeper, client: &mut Client, work: impl Future<Output = Outcome>) -> Outcome {
     let guard = keeper.mutex("order:1").lock().await?;
     let transaction = client.transaction().await?;
-    transaction.execute("SELECT pg_advisory_xact_lock(42)", &[]).await?;
+    transaction.batch_execute("SELECT pg_advisory_xact_lock(42)").await?;
     guard.run(|_| work).await?;
     transaction.commit().await?;
     Ok(())
 }
 
-async fn assert_busy(keeper: &Keeper) {
+async fn assert_busy(keeper: Keeper) -> Outcome {
     let attempt = keeper.mutex("order:1").try_lock().await;
     assert!(matches!(attempt, Err(Error::Busy { .. })), "two holders: {attempt:?}");
+    Ok(())
 }
 
 #[test]
 fn this_file_has_the_code_of_the_chapter() {
     let chapter = include_str!("../../../crates/lockkeeper/src/guide/switching.md");
-    let functions = Vec::from_iter(chapter.split("\nasync fn ").skip(1));
+    let chapter = chapter.replace("\nasync fn ", "\nfn ");
+    let functions = Vec::from_iter(chapter.split("\nfn ").skip(1));
     assert_eq!(functions.len(), 5);
     for function in functions {
         let (code, _) = function.split_once("\n}\n").unwrap();
@@ -67,27 +68,44 @@ async fn from_rslock() {
         (quorum, format!("quorum://{hosts}?durable=true")),
     ] {
         let locks = LockManager::new(servers.iter().map(RedisServer::url).collect());
-        let (keeper, unprepared) = (connect(&url).await.unwrap(), Keeper::connect(&url).await.unwrap());
+        let (keeper, unprepared) = (connect(&url).unwrap(), Keeper::connect(&url).await.unwrap());
         let as_old_holder = async {
-            assert_busy(&keeper).await;
             let error = unprepared.mutex("order:1").try_lock().await.unwrap_err();
             assert!(error.to_string().contains("Layout::Plain"), "{error}");
+            assert_busy(keeper.clone()).await
         };
         with_rslock(&locks, as_old_holder).await.unwrap();
-        let as_new_holder = async { assert!(with_rslock(&locks, async {}).await.is_err(), "two holders") };
+        let old = locks.clone();
+        let as_new_holder = async move {
+            assert!(with_rslock(&old, async { Ok(()) }).await.is_err(), "two holders");
+            Ok(())
+        };
         with_lockkeeper(&keeper, as_new_holder).await.unwrap();
-        with_rslock(&locks, async {}).await.unwrap();
+        with_rslock(&locks, async { Ok(()) }).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn work_keeps_the_lock_after_its_caller_is_cancelled() {
+    let server = RedisServer::start();
+    let (locks, keeper) = (LockManager::new(vec![server.url()]), connect(&server.url()).unwrap());
+    let (begin, has_begun) = tokio::sync::oneshot::channel();
+    let work = async move {
+        begin.send(()).unwrap();
+        std::future::pending().await
+    };
+    tokio::select! {
+        outcome = with_lockkeeper(&keeper, work) => panic!("{outcome:?}"),
+        _ = has_begun => {}
+    }
+    assert!(with_rslock(&locks, async { Ok(()) }).await.is_err(), "two holders");
 }
 
 /// The value is random bytes, so only some of these locks contain whitespace.
 #[tokio::test]
 async fn an_operator_can_free_a_lock_of_rslock() {
     let server = RedisServer::start();
-    let (locks, keeper) = (
-        LockManager::new(vec![server.url()]),
-        connect(&server.url()).await.unwrap(),
-    );
+    let (locks, keeper) = (LockManager::new(vec![server.url()]), connect(&server.url()).unwrap());
     for _ in 0..20 {
         let _lock = locks.lock("order:1", Duration::from_secs(3_600)).await.unwrap();
         _ = keeper.force_unlock("order:1").await.unwrap();
@@ -97,12 +115,16 @@ async fn an_operator_can_free_a_lock_of_rslock() {
 #[tokio::test]
 async fn from_set_nx() {
     let server = RedisServer::start();
-    let (mut redis, keeper) = (server.connection().await, connect(&server.url()).await.unwrap());
+    let (mut redis, keeper) = (server.connection().await, connect(&server.url()).unwrap());
     for value in ["1", "", "web-7 4211", "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11"] {
         assert!(set_nx(&mut redis, value).await.unwrap());
-        assert_busy(&keeper).await;
+        assert_busy(keeper.clone()).await.unwrap();
         server.query::<()>(redis::cmd("PEXPIRE").arg("order:1").arg(50)).await;
-        let as_new_holder = async { assert!(!set_nx(&mut redis, value).await.unwrap(), "two holders") };
+        let mut old = redis.clone();
+        let as_new_holder = async move {
+            assert!(!set_nx(&mut old, value).await?, "two holders");
+            Ok(())
+        };
         with_lockkeeper(&keeper, as_new_holder).await.unwrap();
     }
 }
@@ -131,10 +153,15 @@ async fn from_advisory_locks() {
     };
     let work = async {
         assert!(!try_advisory().await, "two holders");
-        assert_busy(&third).await;
+        // A migration waits for all open snapshots.
+        first
+            .sql("SET statement_timeout = '30s'; CREATE TABLE orders (id int)")
+            .await;
+        first.sql("CREATE INDEX CONCURRENTLY ON orders (id)").await;
+        assert_busy(third.clone()).await
     };
     let (done, ()) = tokio::join!(with_both(&second, &mut client, work), release_when_awaited);
     done.unwrap();
     assert!(try_advisory().await);
-    with_lockkeeper(&third, assert_busy(&second)).await.unwrap();
+    with_lockkeeper(&third, assert_busy(second)).await.unwrap();
 }

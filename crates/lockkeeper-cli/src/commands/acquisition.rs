@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkeeper::{
-    Candidacy, Effect, Error, HoldHandle, Keeper, MultiLock, MultiLockGuard, MutexGuard, Token, Unlocked,
+    Candidacy, Effect, Error, HoldHandle, JobGuard, JobRun, Keeper, MultiLock, MultiLockGuard, MutexGuard, Token,
+    Unlocked,
 };
 
 use super::contention::{AcquireError, NO_PERMITS, confirm_server, explain, with_reports};
@@ -16,7 +17,7 @@ use crate::supervisor::HeldName;
 
 /// The acquired locks.
 pub(super) struct Acquired {
-    pub(super) handle: HoldHandle,
+    pub(super) handle: HoldHandle<()>,
     /// In the order of the request.
     pub(super) names: Vec<HeldName>,
     /// Releases the locks. The argument is whether the command ran: if not, a job lock revokes its period.
@@ -29,8 +30,16 @@ type ReleaseFuture = Pin<Box<dyn Future<Output = Result<Unlocked, Error>>>>;
 impl Acquired {
     fn of_one(guard: MutexGuard) -> Self {
         Self {
-            handle: guard.handle(),
-            names: vec![held_name((guard.name(), guard.token()), guard.owner())],
+            handle: guard.handle().into(),
+            names: vec![held_name((guard.name(), Some(guard.token())), guard.owner())],
+            release: Box::new(move |_| Box::pin(guard.unlock())),
+        }
+    }
+
+    fn of_job(guard: JobGuard) -> Self {
+        Self {
+            handle: guard.handle().into(),
+            names: vec![held_name((guard.name(), Some(guard.token())), guard.owner())],
             release: Box::new(move |ran| {
                 if ran {
                     Box::pin(guard.unlock())
@@ -49,8 +58,8 @@ impl Acquired {
         let (lost, deposed) = (handle.lost(), candidacy.clone());
         tokio::spawn(lost.then(|_| async move { drop(deposed.resign().await) }));
         Some(Self {
-            names: vec![held_name((handle.name(), handle.token()), &owner)],
-            handle,
+            names: vec![held_name((handle.name(), Some(handle.token())), &owner)],
+            handle: handle.into(),
             release: Box::new(move |_| Box::pin(async move { candidacy.resign().await.map(|()| Unlocked::Ended) })),
         })
     }
@@ -65,11 +74,11 @@ impl Acquired {
     }
 }
 
-fn held_name((name, token): (&str, Token), owner: &str) -> HeldName {
+fn held_name((name, token): (&str, Option<Token>), owner: &str) -> HeldName {
     HeldName {
         name: name.to_owned(),
         owner: owner.to_owned(),
-        token: Some(token.get()).filter(|token| *token > 0),
+        token: token.map(Token::get),
     }
 }
 
@@ -78,7 +87,7 @@ macro_rules! with_settings {
     ($handle:expr, $request:expr) => {{
         let mut handle = $handle.lease($request.lease);
         if let Some(wait) = $request.wait {
-            handle = handle.wait(wait);
+            handle = handle.max_wait(wait);
         }
         if let Some(max_hold) = $request.max_hold {
             handle = handle.max_hold(max_hold);
@@ -148,8 +157,10 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
         }
         LockType::JobLock { layout, at_least } => {
             let job_lock = with_settings!(keeper.job_lock(first), request);
-            let guard = job_lock.layout(*layout).at_least(*at_least).try_start().await?;
-            return Ok(guard.started().map(Acquired::of_one));
+            return Ok(match job_lock.layout(*layout).at_least(*at_least).try_start().await? {
+                JobRun::Started(guard) => Some(Acquired::of_job(guard)),
+                JobRun::Skipped => None,
+            });
         }
         LockType::Leadership { candidate } => {
             let mut election = with_settings!(keeper.election(first), request);

@@ -30,7 +30,7 @@ pub(super) struct Held {
 
 /// The hold that the supervisor monitors.
 #[derive(Debug)]
-pub(super) struct SupervisedHold(HoldHandle);
+pub(super) struct SupervisedHold(HoldHandle<()>);
 
 impl SupervisedHold {
     /// Why the hold was lost.
@@ -206,10 +206,6 @@ async fn hold_until_finished(
     // A resignation waits until no view of its term is left.
     drop(acquired.handle);
     let released = tokio::time::timeout_at(until, (acquired.release)(ran)).await;
-    let released = released.unwrap_or_else(|_| {
-        Err(Error::OutcomeUnknown {
-            detail: "timed out waiting for the reply".to_owned(),
-        })
-    });
+    let released = released.unwrap_or_else(|_| Err(Error::outcome_unknown("timed out waiting for the reply")));
     (released, until)
 }

@@ -50,21 +50,12 @@ pub(super) async fn with_deadline<T>(deadline: Option<Instant>, work: impl Futur
 
 /// The error for a server that did not reply before the deadline.
 pub(super) fn no_reply(doing: &'static str, effect: Effect) -> Error {
-    Error::Unreachable {
-        doing,
-        name: None,
-        detail: "timed out waiting for the reply".to_owned(),
-        effect,
-    }
+    Error::no_reply(doing, "timed out waiting for the reply".to_owned(), effect)
 }
 
 fn no_reply_to_connecting(server: &Server) -> Error {
-    Error::Unreachable {
-        doing: "connecting",
-        name: None,
-        detail: format!("timed out waiting for a reply from {}", server.url),
-        effect: Effect::None,
-    }
+    let detail = format!("timed out waiting for a reply from {}", server.url);
+    Error::no_reply("connecting", detail, Effect::None)
 }
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.

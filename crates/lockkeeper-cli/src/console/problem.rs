@@ -49,7 +49,10 @@ impl IntoResponse for Problem {
 impl From<lockkeeper::Error> for Problem {
     fn from(error: lockkeeper::Error) -> Self {
         let (status, title) = match &error {
-            lockkeeper::Error::Invalid { what: "name", .. } => (StatusCode::BAD_REQUEST, "Invalid name or pattern"),
+            lockkeeper::Error::Invalid {
+                what: lockkeeper::InvalidInput::Name,
+                ..
+            } => (StatusCode::BAD_REQUEST, "Invalid name or pattern"),
             lockkeeper::Error::WrongKind { .. } => (StatusCode::CONFLICT, "The key is now another kind of object"),
             lockkeeper::Error::Unsupported { .. } => (
                 StatusCode::UNPROCESSABLE_ENTITY,

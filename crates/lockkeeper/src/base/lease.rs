@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// The shortest lease accepted, before the rule on drift and margin is applied.
 const MIN_LEASE: Duration = Duration::from_millis(10);
@@ -75,7 +75,7 @@ impl Lease {
     pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, Error> {
         if self.duration < MIN_LEASE {
             let detail = format!("{:?} is too short, the minimum is {MIN_LEASE:?}", self.duration);
-            return Err(Error::invalid("lease", detail));
+            return Err(Error::invalid(InvalidInput::Lease, detail));
         }
         if self.duration > MAX_LEASE {
             return Err(too_long(self.duration, MAX_LEASE));
@@ -87,7 +87,7 @@ impl Lease {
                  smaller margin",
                 self.duration
             );
-            return Err(Error::invalid("lease", detail));
+            return Err(Error::invalid(InvalidInput::Lease, detail));
         }
         Ok(Terms {
             lease: self,
@@ -135,7 +135,10 @@ impl Terms {
 
 /// The error for a lease or period above its limit.
 pub(crate) fn too_long(lease: Duration, max: Duration) -> Error {
-    Error::invalid("lease", format!("{lease:?} is too long, the maximum is {max:?}"))
+    Error::invalid(
+        InvalidInput::Lease,
+        format!("{lease:?} is too long, the maximum is {max:?}"),
+    )
 }
 
 /// The drift allowance: 1% for different clock rates, plus 2 ms for the server's rounding.

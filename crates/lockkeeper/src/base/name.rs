@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// The longest name accepted, in bytes. Its prefix counts too.
 pub(crate) const MAX_NAME_BYTES: usize = 512;
@@ -31,16 +31,16 @@ impl Prefix {
     /// So no prefix is the start of another, and each matches only itself in a pattern. An ACL rule or a listing for
     /// one prefix therefore reaches no key of another.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
-        Error::check_length("prefix", text, MAX_PREFIX_BYTES)?;
+        Error::check_length(InvalidInput::Prefix, text, MAX_PREFIX_BYTES)?;
         let tag = text.strip_prefix('{').and_then(|rest| rest.strip_suffix("}:"));
         let word = tag.or_else(|| text.strip_suffix(':')).unwrap_or_default();
         let is_allowed = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
         if !text.is_empty() && (word.is_empty() || !word.chars().all(is_allowed)) {
             let why = "it must be one word of letters, digits and -_./ with a colon at its end, so that it covers no \
                        other prefix; write it like shop:, prod.shop: or {shop}:";
-            return Err(Error::invalid("prefix", why));
+            return Err(Error::invalid(InvalidInput::Prefix, why));
         }
-        check_start("prefix", text)?;
+        check_start(InvalidInput::Prefix, text)?;
         Ok(Self(text.to_owned()))
     }
 
@@ -57,7 +57,7 @@ impl Prefix {
         let length = name.stored.len();
         if length > MAX_NAME_BYTES {
             let why = format!("with its prefix it has {length} bytes, and at most {MAX_NAME_BYTES} are allowed");
-            return Err(Error::invalid("name", why));
+            return Err(Error::invalid(InvalidInput::Name, why));
         }
         check_unreserved(&name.stored)?;
         Ok(name)
@@ -138,15 +138,15 @@ impl Name {
 
 fn check_name(text: &str) -> Result<(), Error> {
     if text.is_empty() {
-        return Err(Error::invalid("name", "it is empty"));
+        return Err(Error::invalid(InvalidInput::Name, "it is empty"));
     }
-    Error::check_length("name", text, MAX_NAME_BYTES)?;
+    Error::check_length(InvalidInput::Name, text, MAX_NAME_BYTES)?;
     check_braces(text)
 }
 
 /// Checks that an object under this key cannot touch the helper keys of another name.
 pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
-    check_start("name", key)?;
+    check_start(InvalidInput::Name, key)?;
     let Some((before, (tag, after))) = key
         .split_once('{')
         .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
@@ -155,18 +155,18 @@ pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
     };
     if before.is_empty() && after.is_empty() {
         let why = format!("it would share the queue and other helper keys of the name {tag:?}; {RENAME}");
-        return Err(Error::invalid("name", why));
+        return Err(Error::invalid(InvalidInput::Name, why));
     }
     let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());
     if after.ends_with(":timeout") || without_number.ends_with(":rwlock_timeout:") {
         let why = "after a hash tag, :timeout and :rwlock_timeout:N end the helper keys of other names";
-        return Err(Error::invalid("name", format!("{why}; {RENAME}")));
+        return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())
 }
 
 /// Checks that `text` does not start like a helper key. `what` names the text in an error.
-fn check_start(what: &'static str, text: &str) -> Result<(), Error> {
+fn check_start(what: InvalidInput, text: &str) -> Result<(), Error> {
     let start = text.split_inclusive(':').next().unwrap_or_default();
     if start.starts_with("lockkeeper_") && start.ends_with(':') || REDISSON_HELPERS.contains(&start) {
         let why = format!("keys that start with {start:?} are reserved for the helper keys of other names");
@@ -179,7 +179,7 @@ fn check_braces(text: &str) -> Result<(), Error> {
     if !braces_keep_one_slot(text) {
         let why = "its braces are not a valid hash tag as in {orders}:42, so a cluster would put its helper keys in \
                    another slot";
-        return Err(Error::invalid("name", format!("{why}; {RENAME}")));
+        return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())
 }

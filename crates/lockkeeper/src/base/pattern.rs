@@ -1,6 +1,6 @@
 //! Glob matching that agrees with Redis' `SCAN MATCH`.
 
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 use super::name::{MAX_NAME_BYTES, Prefix};
 
@@ -11,10 +11,10 @@ pub(crate) struct Pattern(String);
 impl Pattern {
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         if text.is_empty() {
-            return Err(Error::invalid("name", "it is empty"));
+            return Err(Error::invalid(InvalidInput::Name, "it is empty"));
         }
         // Each byte of a name may be escaped.
-        Error::check_length("name", text, 2 * MAX_NAME_BYTES)?;
+        Error::check_length(InvalidInput::Name, text, 2 * MAX_NAME_BYTES)?;
         Ok(Self(text.to_owned()))
     }
 

@@ -37,7 +37,12 @@ impl Token {
         Self(value)
     }
 
-    /// The token's value. It is below 2^53, so a 64-bit float represents it exactly.
+    /// `None` for the number 0, with which the engines grant read locks and permits.
+    pub(crate) const fn checked(self) -> Option<Self> {
+        if self.0 == 0 { None } else { Some(self) }
+    }
+
+    /// The token's value. It is positive and below 2^53, so a 64-bit float represents it exactly.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -68,8 +73,10 @@ impl serde::Serialize for Token {
 impl<'de> serde::Deserialize<'de> for Token {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match u64::deserialize(deserializer)? {
-            value @ ..Self::LIMIT => Ok(Self(value)),
-            _ => Err(serde::de::Error::custom("a fencing token must be below 2^53")),
+            value @ 1..Self::LIMIT => Ok(Self(value)),
+            _ => Err(serde::de::Error::custom(
+                "a fencing token must be positive and below 2^53",
+            )),
         }
     }
 }

@@ -28,7 +28,7 @@ fn publish(host: &str, relays: &[&Relay]) {
 }
 
 async fn lock_and_unlock(keeper: &Keeper) {
-    let mutex = keeper.mutex("free").wait(PATIENCE);
+    let mutex = keeper.mutex("free").max_wait(PATIENCE);
     let guard = mutex.lock().await.unwrap();
     // On an overloaded machine the reply may be late. The next call then shows that the lock was released.
     drop(guard.unlock().await);
@@ -40,7 +40,7 @@ async fn any_address_will_do(url: &str, host: &str, server: SocketAddr) {
     publish(host, &[&first, &second, &third]);
     first.hold();
     let keeper = Keeper::connect(url).await.unwrap();
-    let guard = keeper.mutex("held").wait(PATIENCE).lock().await.unwrap();
+    let guard = keeper.mutex("held").max_wait(PATIENCE).lock().await.unwrap();
     wait_until("an attempt", PATIENCE, async || first.held_bytes() > 0).await;
 
     second.hold();
@@ -68,7 +68,13 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
     publish(&alias, &[&relay]);
     let error = Keeper::connect(&url(&alias)).await.unwrap_err();
     assert!(
-        matches!(error, Error::Tls { fault, .. } if fault == "wrong name"),
+        matches!(
+            error,
+            Error::Tls {
+                fault: crate::TlsFault::WrongName,
+                ..
+            }
+        ),
         "{error:?}"
     );
     let named = format!("{}&tls-server-name={host}", url(&alias));

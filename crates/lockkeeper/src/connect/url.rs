@@ -8,7 +8,7 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::spelling::nearest;
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
 pub(crate) const COMMON_PARAMETERS: [&str; 8] = [
@@ -374,7 +374,7 @@ pub(crate) fn decode(text: &str) -> Result<String, Error> {
 
 /// The error for any invalid URL or setting.
 pub(crate) fn invalid(detail: impl std::fmt::Display) -> Error {
-    Error::invalid("configuration", detail.to_string())
+    Error::invalid(InvalidInput::Configuration, detail.to_string())
 }
 
 pub(crate) fn unknown_scheme(scheme: &str) -> Error {

@@ -184,10 +184,7 @@ impl StepError {
             Cause::ResultLost => {
                 unreachable("the reply was lost, and the session ended before the result could be read".to_owned())
             }
-            Cause::Tls(fault, detail) => Error::Tls {
-                fault: fault.as_str(),
-                detail,
-            },
+            Cause::Tls(fault, detail) => Error::Tls { fault, detail },
             Cause::Refused(refusal, detail) => Error::Refused {
                 refusal,
                 detail,

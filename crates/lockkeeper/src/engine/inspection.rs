@@ -165,6 +165,7 @@ impl Holder {
     /// The eight hexadecimal digits that the holder's own log events have in their field `owner`.
     ///
     /// A hold of several permits is logged with the hash of one of them.
+    #[doc(hidden)]
     #[must_use]
     pub fn owner_hash(&self) -> String {
         Owner::from_text(&self.owner).to_string()

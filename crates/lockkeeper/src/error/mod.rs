@@ -1,6 +1,7 @@
 //! Typed errors. Each has one meaning, and says whether the call may have taken effect.
 
 mod format;
+mod input;
 mod loss;
 mod node;
 mod refusal;
@@ -10,12 +11,13 @@ use std::time::Duration;
 
 pub(crate) use format::rounded;
 use format::{holder_suffix, kind_advice, object_of, quoted, with_article};
+pub use input::InvalidInput;
 pub use loss::LossReason;
 pub use node::NodeOutcome;
 pub(crate) use node::may_find_a_quorum;
 use node::{is_quorum_unreachable, joined};
 pub use refusal::Refusal;
-pub(crate) use tls::TlsFault;
+pub use tls::TlsFault;
 
 use crate::base::kind::ObjectKind;
 
@@ -24,7 +26,9 @@ use crate::base::kind::ObjectKind;
 /// *Busy*, *unreachable*, *refused*, *lost* and *invalid* are separate errors, so a held lock is never mistaken for a
 /// server outage. [`effect`](Self::effect) returns whether the call may have taken effect anyway.
 ///
-/// The message includes the cause, so the error has no [`source`](std::error::Error::source).
+/// Match on the variants and their typed fields, and end each pattern with `..`, because variants can gain fields. The
+/// texts are for people, and their wording may change. The message includes the cause,
+/// so the error has no [`source`](std::error::Error::source).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -32,6 +36,7 @@ pub enum Error {
     ///
     /// A semaphore has no permits until they are set. [`Keeper::inspect`](crate::Keeper::inspect) finds the holder.
     #[error("\"{name}\" is busy")]
+    #[non_exhaustive]
     Busy {
         /// The object's name, with control characters escaped.
         name: String,
@@ -49,6 +54,7 @@ pub enum Error {
     /// unreachable. A waiter sends few requests, so it may also miss a freeze in the last few seconds. The error thus
     /// describes the last known state. After a short wait, or behind a burst of callers, no state may be known at all.
     #[error("timed out after {:?} waiting for \"{name}\"{}", rounded(*waited), holder_suffix(held_by.as_deref()))]
+    #[non_exhaustive]
     TimedOut {
         /// The object's name, with control characters escaped.
         name: String,
@@ -62,6 +68,7 @@ pub enum Error {
 
     /// A polling wait or an optimistic update used all its attempts, and lost to another client each time.
     #[error("\"{name}\" is still busy after {attempts} attempts")]
+    #[non_exhaustive]
     AttemptsExhausted {
         /// The object's name, with control characters escaped.
         name: String,
@@ -73,8 +80,9 @@ pub enum Error {
     ///
     /// This says nothing about who holds the lock.
     #[error("the server could not be reached while {doing}{}: {detail}", object_of(doing, name.as_deref()))]
+    #[non_exhaustive]
     Unreachable {
-        /// The operation that failed.
+        #[doc(hidden)]
         doing: &'static str,
         /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
         name: Option<String>,
@@ -86,16 +94,17 @@ pub enum Error {
 
     /// The TLS handshake failed. No request was sent.
     #[error("TLS connection failed ({fault}): {detail}")]
+    #[non_exhaustive]
     Tls {
-        /// The class of the failure: `unknown issuer`, `wrong name` or `out of date` for the server's certificate,
-        /// `client certificate` for this client's, `not TLS` for a plain-text port, or else `error`.
-        fault: &'static str,
+        /// The class of the failure.
+        fault: TlsFault,
         /// The details, and how to fix the problem.
         detail: String,
     },
 
     /// The server replied with an error.
     #[error("the server refused the request ({refusal}): {detail}")]
+    #[non_exhaustive]
     Refused {
         /// The class of the refusal.
         refusal: Refusal,
@@ -117,8 +126,9 @@ pub enum Error {
         nodes.len(),
         joined(nodes)
     )]
+    #[non_exhaustive]
     NoQuorum {
-        /// The operation that failed.
+        #[doc(hidden)]
         doing: &'static str,
         /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
         name: Option<String>,
@@ -131,12 +141,13 @@ pub enum Error {
     },
 
     /// The keeper's engine does not support this kind of object. No request was sent.
-    #[error("this {} is not supported on this deployment: {because}", kind.name())]
+    #[error("this {} is not supported on this deployment: {detail}", kind.name())]
+    #[non_exhaustive]
     Unsupported {
         /// The requested kind of object.
         kind: ObjectKind,
         /// The reason, and what to use instead.
-        because: &'static str,
+        detail: String,
     },
 
     /// Too few replicas confirmed the grant in time.
@@ -144,6 +155,7 @@ pub enum Error {
     /// A failover could silently undo such a grant, so it is released in the background. See
     /// [`replicas`](crate::guide::failover#replica-confirmation).
     #[error("only {confirmed} of {wanted} replicas confirmed the grant in time, so it is being released")]
+    #[non_exhaustive]
     Unconfirmed {
         /// The number of replicas that confirmed.
         confirmed: u32,
@@ -160,6 +172,7 @@ pub enum Error {
         with_article(*wanted),
         kind_advice(*found, *wanted)
     )]
+    #[non_exhaustive]
     WrongKind {
         /// The object's name, with control characters escaped.
         name: String,
@@ -177,6 +190,7 @@ pub enum Error {
     ///
     /// A guard's release is retried in the background until it is confirmed or the lease expires.
     #[error("the outcome of the release is unknown: {detail}")]
+    #[non_exhaustive]
     OutcomeUnknown {
         /// What went wrong.
         detail: String,
@@ -186,6 +200,7 @@ pub enum Error {
     ///
     /// A participant died or stopped waiting, the barrier's action failed, or the barrier was reset during the round.
     #[error("the barrier \"{name}\" is broken; reset it before the participants wait again")]
+    #[non_exhaustive]
     BarrierBroken {
         /// The object's name, with control characters escaped.
         name: String,
@@ -195,17 +210,18 @@ pub enum Error {
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let error = lockkeeper::Keeper::embedded().mutex("").lock().await.unwrap_err();
-    /// assert!(matches!(error, lockkeeper::Error::Invalid { what: "name", .. }));
+    /// use lockkeeper::{Error, InvalidInput, Keeper};
+    ///
+    /// let error = Keeper::embedded().mutex("").lock().await.unwrap_err();
+    /// assert!(matches!(error, Error::Invalid { what: InvalidInput::Name, .. }));
     /// assert_eq!(error.to_string(), "invalid name: it is empty");
     /// # });
     /// ```
     #[error("invalid {what}: {detail}")]
+    #[non_exhaustive]
     Invalid {
-        /// What is invalid: `name`, `prefix`, `lease`, `layout`, `candidate`, `number of parties`,
-        /// `semaphore argument` or `configuration`. It is `call` for a call that cannot succeed where it was made, such
-        /// as one that would deadlock.
-        what: &'static str,
+        /// What is invalid.
+        what: InvalidInput,
         /// What is wrong, and what to do. It never contains a password.
         detail: String,
     },
@@ -229,13 +245,32 @@ impl Error {
     /// The server has no record of a hold that its holder still relied on.
     pub(crate) const GONE: Self = Self::Lost(LossReason::GoneOnServer);
 
-    pub(crate) fn invalid(what: &'static str, detail: impl Into<String>) -> Self {
+    pub(crate) fn invalid(what: InvalidInput, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self::Invalid { what, detail }
     }
 
+    /// For the program, whose own timeouts end a call.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn no_reply(doing: &'static str, detail: String, effect: Effect) -> Self {
+        Self::Unreachable {
+            doing,
+            name: None,
+            detail,
+            effect,
+        }
+    }
+
+    /// Public for the program, which gives up waiting for a release.
+    #[doc(hidden)]
+    pub fn outcome_unknown(detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self::OutcomeUnknown { detail }
+    }
+
     /// Rejects a text of more than `max` bytes.
-    pub(crate) fn check_length(what: &'static str, text: &str, max: usize) -> Result<(), Self> {
+    pub(crate) fn check_length(what: InvalidInput, text: &str, max: usize) -> Result<(), Self> {
         match text.len() {
             length if length > max => Err(Self::invalid(
                 what,

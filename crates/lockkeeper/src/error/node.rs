@@ -37,11 +37,13 @@ pub enum NodeOutcome {
     /// The key on this node holds another kind of object.
     WrongKind(ObjectKind),
     /// The node restarted and may have lost its data, so it is in quarantine.
+    #[non_exhaustive]
     Restarted {
         /// The time until the node counts towards a majority again.
         counts_in: Duration,
     },
     /// The node performed the request, but too few of its [replicas](crate::guide::failover#replica-confirmation) confirmed it.
+    #[non_exhaustive]
     Unconfirmed {
         /// The number of replicas that confirmed.
         confirmed: u32,

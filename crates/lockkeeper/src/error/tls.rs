@@ -1,12 +1,11 @@
 //! Classes of TLS failures.
 
+use std::fmt;
+
 /// Why a TLS handshake failed. No password or lock name was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(
-    not(feature = "tls-no-provider"),
-    allow(dead_code, reason = "only a handshake finds most of them")
-)]
-pub(crate) enum TlsFault {
+#[non_exhaustive]
+pub enum TlsFault {
     /// The server's certificate is neither listed as trusted, nor from an authority that is.
     UnknownIssuer,
     /// The server's certificate is for a different host name.
@@ -21,16 +20,15 @@ pub(crate) enum TlsFault {
     Other,
 }
 
-impl TlsFault {
-    /// The `fault` of [`Error::Tls`](super::Error::Tls).
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
+impl fmt::Display for TlsFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::UnknownIssuer => "unknown issuer",
             Self::WrongName => "wrong name",
             Self::OutOfDate => "out of date",
             Self::NotTls => "not TLS",
             Self::ClientCertificate => "client certificate",
             Self::Other => "error",
-        }
+        })
     }
 }

@@ -39,7 +39,7 @@ pub struct KeeperBuilder {
 impl KeeperBuilder {
     /// Sets how long a call retries an unreachable server. The default is 10 seconds.
     ///
-    /// It applies to calls that have no [wait limit](crate::Mutex::wait) of their own. A silence counts from the
+    /// It applies to calls that have no [wait limit](crate::Mutex::max_wait) of their own. A silence counts from the
     /// server's last reply to any call of this keeper, so a call outlasts a server that is only busy. A wait at a
     /// latch or a barrier also fails if twelve of its requests in a row time out while others are answered.
     pub const fn unreachable_after(mut self, limit: Duration) -> Self {

@@ -159,9 +159,9 @@ impl Keeper {
     async fn end_hold(&self, target: &Arc<Target>, owner: &Owner) -> Result<bool, Error> {
         let step = Release::new(target, owner);
         match ask_once(&self.core, step, DOING, &target.name, target.spec.kind).await? {
-            Released::Unclear => Err(Error::OutcomeUnknown {
-                detail: "the hold has ended, but a reply was lost, so this call may not be the cause".to_owned(),
-            }),
+            Released::Unclear => Err(Error::outcome_unknown(
+                "the hold has ended, but a reply was lost, so this call may not be the cause",
+            )),
             released => Ok(matches!(released, Released::Freed { .. })),
         }
     }

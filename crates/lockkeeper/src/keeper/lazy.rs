@@ -14,7 +14,7 @@ impl Keeper {
     /// no runtime.
     ///
     /// Until the server replies, the keeper behaves as in any other outage. A lock call retries within its
-    /// [time limit](crate::Mutex::wait), and then fails as [unreachable](Error::is_unreachable). A wrong password or an
+    /// [time limit](crate::Mutex::max_wait), and then fails as [unreachable](Error::is_unreachable). A wrong password or an
     /// untrusted certificate is also reported by the calls. The keeper logs a warning if its first attempt fails.
     ///
     /// # Errors
@@ -26,7 +26,7 @@ impl Keeper {
     /// use std::time::Duration;
     ///
     /// let keeper = lockkeeper::Keeper::connect_lazy("redis://127.0.0.1:1")?; // no server listens there
-    /// let mutex = keeper.mutex("order:1001").wait(Duration::from_millis(300));
+    /// let mutex = keeper.mutex("order:1001").max_wait(Duration::from_millis(300));
     /// assert!(mutex.lock().await.is_err_and(|error| error.is_retryable()));
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```

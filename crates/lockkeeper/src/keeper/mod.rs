@@ -101,7 +101,8 @@ impl Keeper {
         }
     }
 
-    /// The number of requests that this keeper has sent to its server or embedded engine.
+    /// The number of requests that this keeper has sent, for the demo and the tests.
+    #[doc(hidden)]
     #[must_use]
     pub fn round_trips(&self) -> u64 {
         self.core.engine.round_trips()

@@ -31,7 +31,7 @@ pub struct Stats {
     pub local_handoffs: u64,
     /// The acquires and releases that needed clean-up in the background.
     pub revocations: u64,
-    /// The requests sent, as in [`Keeper::round_trips`].
+    /// The requests sent to the server.
     pub round_trips: u64,
 }
 

@@ -59,13 +59,14 @@ impl StoreUrl {
         })
     }
 
-    /// Sets the [program name](crate::guide::observing#who-holds-it) of the holders, unless the URL has a `client-name`.
+    /// Sets the program name of the holders, unless the URL has a `client-name`. Only the program uses this.
     ///
     /// ```
     /// let url = lockkeeper::StoreUrl::parse("redis://cache")?.or_client_name("backup");
     /// assert_eq!(url.or_client_name("other").reveal(), "redis://cache?client-name=backup");
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```
+    #[doc(hidden)]
     #[must_use]
     pub fn or_client_name(&self, name: &str) -> Self {
         let text = crate::connect::url::or_parameter(&self.text, "client-name", name);

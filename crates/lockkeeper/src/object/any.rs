@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::hold_handle::HoldHandle;
 use super::mutex::MutexGuard;
 use super::options::{Options, lease_options, sibling};
 use crate::base::random::HashSet;
 use crate::engine::{Layout, mutex_in};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::Budget;
 use crate::service::sets::acquire_any;
@@ -77,16 +76,19 @@ fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Resul
         let name = keeper.core.name(name.as_ref())?;
         if !seen.insert(name.clone()) {
             let detail = format!("\"{name}\" is among the names twice; list it only once");
-            return Err(Error::invalid("name", detail));
+            return Err(Error::invalid(InvalidInput::Name, detail));
         }
         if seen.len() > MAX_NAMES {
             let detail = format!("there can be at most {MAX_NAMES} names to choose from; give each caller a part");
-            return Err(Error::invalid("name", detail));
+            return Err(Error::invalid(InvalidInput::Name, detail));
         }
         queues.push(keeper.core.queue(mutex_in(keeper.core.settings.layout), name));
     }
     if queues.is_empty() {
-        return Err(Error::invalid("name", "there must be at least one name to choose from"));
+        return Err(Error::invalid(
+            InvalidInput::Name,
+            "there must be at least one name to choose from",
+        ));
     }
     Ok(queues.into())
 }
@@ -94,8 +96,8 @@ fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Resul
 impl AnyMutex {
     lease_options!();
 
-    /// Sets the time limit for acquiring, as [`Mutex::wait`](crate::Mutex::wait) does.
-    pub const fn wait(mut self, wait: Duration) -> Self {
+    /// Sets the time limit for acquiring, as [`Mutex::max_wait`](crate::Mutex::max_wait) does.
+    pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
     }
@@ -133,17 +135,6 @@ impl AnyMutex {
     /// A late grant is released in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         self.acquire(Budget::Try).await
-    }
-
-    /// Runs `work` under one of the mutexes, like [`Mutex::run`](crate::Mutex::run). [`HoldHandle::name`] says which.
-    ///
-    /// # Errors
-    /// The errors of [`Mutex::run`](crate::Mutex::run).
-    ///
-    /// # Cancelling
-    /// The work is dropped, and then the hold is released in the background.
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
-        self.lock().await?.run(work).await
     }
 
     fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MutexGuard, Error>> {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use super::options::QueueRef;
 use crate::base::lease::Lease;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::barrier::{BarrierEvent, BarrierParticipant};
 
@@ -21,9 +21,9 @@ const MAX_PARTIES: u32 = 10_000;
 ///
 /// # What it promises
 /// A round opens for all participants once `parties` of them have arrived. The barrier is **broken** if a participant
-/// leaves early: it reaches its [limit](Self::limit), its future is dropped, its action fails, or its process dies and
-/// its [lease](Self::lease) expires. All current and later participants then get [`Error::BarrierBroken`] at once,
-/// until [`reset`](Self::reset) is called.
+/// leaves early: it reaches its [wait limit](Self::max_wait), its future is dropped, its action fails, or its process
+/// dies and its [lease](Self::lease) expires. All current and later participants then get [`Error::BarrierBroken`] at
+/// once, until [`reset`](Self::reset) is called.
 ///
 /// A participant that was paused still gets the result of *its own* round. If the server no longer has that result, it
 /// gets [`Error::BarrierBroken`].
@@ -123,7 +123,7 @@ impl Barrier {
     /// By default there is no limit. Zero means one attempt, which succeeds only for the last participant.
     ///
     /// A participant that times out breaks the barrier.
-    pub const fn limit(mut self, limit: Duration) -> Self {
+    pub const fn max_wait(mut self, limit: Duration) -> Self {
         self.limit = Some(limit);
         self
     }
@@ -132,7 +132,7 @@ impl Barrier {
     ///
     /// # Errors
     /// - [`Error::BarrierBroken`] if the barrier is or becomes broken.
-    /// - [`Error::TimedOut`] if the [limit](Self::limit) is reached. This breaks the barrier.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached. This breaks the barrier.
     /// - [`Error::Invalid`] for the name, the lease or the number of participants, also if that number differs from
     ///   the current round's.
     /// - [`Error::Unreachable`] if the limit is reached and the server does not confirm within 250 ms that the
@@ -167,8 +167,8 @@ impl Barrier {
     /// not towards its own caller's.
     ///
     /// # Errors
-    /// The outer result has the errors of [`wait`](Self::wait). The inner result has the action's error, for the
-    /// participant that ran it.
+    /// The errors of [`wait`](Self::wait), converted to the action's error type. The participant that ran the action
+    /// gets the action's own error.
     ///
     /// # Cancelling
     /// Same as [`wait`](Self::wait). A running action is dropped.
@@ -176,32 +176,29 @@ impl Barrier {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let barrier = lockkeeper::Keeper::embedded().barrier("merge", 1);
-    /// let round = barrier.wait_with(async || Ok::<(), std::io::Error>(())).await?;
-    /// assert!(round.unwrap().is_leader());
+    /// let round = barrier.wait_with(async || Ok::<(), lockkeeper::Error>(())).await?;
+    /// assert!(round.is_leader());
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn wait_with<E>(
+    pub async fn wait_with<E: From<Error>>(
         &self,
         action: impl AsyncFnOnce() -> Result<(), E>,
-    ) -> Result<Result<BarrierRound, E>, Error> {
+    ) -> Result<BarrierRound, E> {
         let mut participant = self.arrive(true)?;
         let seat = match participant.wait(self.limit).await? {
             BarrierEvent::Opened(seat) => seat,
             BarrierEvent::Acting(_) => {
-                let acted = tokio::select! {
+                tokio::select! {
                     biased;
                     // The action must not go on in a round that has ended.
-                    end = participant.end() => return end.map(|seat| Ok(self.round(seat))),
-                    acted = action() => acted,
-                };
-                if let Err(error) = acted {
-                    return Ok(Err(error));
+                    end = participant.end() => return Ok(self.round(end?)),
+                    acted = action() => acted?,
                 }
                 participant.open();
                 participant.end().await?
             }
         };
-        Ok(Ok(self.round(seat)))
+        Ok(self.round(seat))
     }
 
     /// Starts a new round with this handle's number of participants.
@@ -240,9 +237,7 @@ impl Barrier {
         let query = Action::Barrier(BarrierAction::Query);
         match self.queue.operate(query, "reading the state of a barrier").await? {
             Outcome::Barrier(found) => Ok(found),
-            _ => Err(Error::OutcomeUnknown {
-                detail: "unexpected type of reply".to_owned(),
-            }),
+            _ => Err(Error::outcome_unknown("unexpected type of reply")),
         }
     }
 
@@ -276,5 +271,5 @@ fn check_parties(parties: u32) -> Result<(), Error> {
         1..=MAX_PARTIES => return Ok(()),
         _ => format!("a barrier takes at most {MAX_PARTIES} participants, not {parties}"),
     };
-    Err(Error::invalid("number of parties", detail))
+    Err(Error::invalid(InvalidInput::Parties, detail))
 }

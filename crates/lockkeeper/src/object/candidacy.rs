@@ -267,9 +267,8 @@ impl Campaign {
         }
         let limit = core.clock_now().plus(core.settings.response_limit);
         let withdrawn = core.timeout_at(limit, self.queue.withdrawn()).await;
-        withdrawn.ok_or_else(|| Error::OutcomeUnknown {
-            detail: format!("the withdrawal from \"{name}\" was not confirmed in time"),
-        })
+        withdrawn
+            .ok_or_else(|| Error::outcome_unknown(format!("the withdrawal from \"{name}\" was not confirmed in time")))
     }
 
     /// Returns when the keeper is closed.

@@ -14,7 +14,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::process::Process;
 use crate::base::token::Token;
 use crate::engine::{Busy, ELECTION, Inspect, Lane};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::{Budget, Request};
 use crate::service::outage::Patience;
@@ -108,7 +108,7 @@ impl Election {
 
     /// Starts to campaign in the background, for one term after another, and returns at once.
     ///
-    /// The [wait limit](Self::wait) does not apply. [`Candidacy`] has an example.
+    /// The [wait limit](Self::max_wait) does not apply. [`Candidacy`] has an example.
     ///
     /// # Errors
     /// [`Error::Invalid`] for the name, the candidate or the lease, [`Error::Unsupported`] on a quorum, and
@@ -122,7 +122,7 @@ impl Election {
     /// Waits until this candidate is the leader. To resign, release the guard.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
@@ -181,7 +181,7 @@ impl Election {
 
     fn checked_queue(&self) -> Result<&Arc<WaitQueue>, Error> {
         let candidate = self.options.candidate.as_deref().unwrap_or_default();
-        Error::check_length("candidate", candidate, MAX_CANDIDATE_BYTES)?;
+        Error::check_length(InvalidInput::Candidate, candidate, MAX_CANDIDATE_BYTES)?;
         self.queue.get()
     }
 }

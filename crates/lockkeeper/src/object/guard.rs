@@ -1,9 +1,6 @@
-//! What all guards have in common: extending, releasing, and running work under the hold.
+//! What all guards have in common: their state, extending and releasing.
 
-use std::fmt;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -18,8 +15,6 @@ use crate::service::wait_queue::GuardInner;
 pub(super) trait Holds: Send + Sync + 'static {
     /// There is at least one.
     fn parts(&self) -> &[Arc<GuardInner>];
-
-    fn handle(&self) -> HoldHandle;
 
     /// Releases all parts. If the future is dropped, that continues in the background.
     fn release(self) -> impl Future<Output = Result<Unlocked, Error>> + Send;
@@ -41,10 +36,6 @@ pub(super) trait Holds: Send + Sync + 'static {
 impl Holds for Arc<GuardInner> {
     fn parts(&self) -> &[Self] {
         std::slice::from_ref(self)
-    }
-
-    fn handle(&self) -> HoldHandle {
-        HoldHandle::new(self)
     }
 
     fn release(self) -> impl Future<Output = Result<Unlocked, Error>> + Send {
@@ -81,76 +72,37 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
         tokio::select! {
             biased;
             // Both end at the deadline, and the loss says more than the failed request.
-            reason = HoldHandle::new(inner).lost() => Err(Error::Lost(reason)),
+            reason = HoldHandle::new(inner.parts(), ()).lost() => Err(Error::Lost(reason)),
             extended = inner.extend(terms) => extended,
         }
     })
 }
 
-/// Releases one part, and returns the error if there is one within the response limit.
-///
-/// A silent server must not withhold the result for a whole lease. The release continues in the background.
-async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
-    let core = Arc::clone(part.core());
-    let limit = core.clock_now().plus(core.settings.response_limit);
-    core.timeout_at(limit, part.unlock()).await?.err()
-}
-
-/// Releases all parts. Fails if the hold was `lost` during the work, or if its release finds it gone.
-pub(super) async fn release_after_work(inner: impl Holds, lost: Option<LossReason>) -> Result<(), Error> {
-    let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
-    drop(inner);
-    let mut errors = join_all(releases).await.into_iter().flatten();
-    match (lost, errors.find(Error::is_lost)) {
-        (Some(reason), _) | (None, Some(Error::Lost(reason))) => Err(Error::Lost(reason)),
-        (None, _) => Ok(()),
-    }
-}
-
-/// Runs `work`, cancels it if the hold is lost, and then releases the hold.
-pub(super) async fn run_under<F: Future>(
-    inner: impl Holds,
-    work: impl FnOnce(HoldHandle) -> F,
-) -> Result<F::Output, Error> {
-    let (value, lost) = until_lost(&inner, work).await;
-    release_after_work(inner, lost).await?;
-    value.ok_or(Error::GONE)
-}
-
-/// Runs `work` until it finishes or the hold is lost, and drops it. Returns its value and any loss.
-pub(super) async fn until_lost<F: Future>(
-    inner: &impl Holds,
-    work: impl FnOnce(HoldHandle) -> F,
-) -> (Option<F::Output>, Option<LossReason>) {
-    let handle = inner.handle();
-    let value = tokio::select! {
-        biased;
-        // After a pause the work may wake before the timer does. It must not take another step.
-        _ = poll_fn(|_| inner.first_loss().map_or(Poll::Pending, Poll::Ready)) => None,
-        value = work(handle.clone()) => Some(value),
-        _ = handle.lost() => None,
-    };
-    (value, inner.first_loss())
-}
-
-/// The `Debug` output of a guard. It omits the owner id, which is a secret.
-pub(super) fn debug(inner: &impl Holds, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let mut output = f.debug_struct(type_name);
-    for part in inner.parts() {
-        output.field("name", &part.hold.target().name);
-        // Readers and permits have no token.
-        if part.token.get() != 0 {
-            output.field("token", &part.token);
-        }
-    }
-    output.field("state", &inner.worst_state()).finish_non_exhaustive()
-}
-
 /// Implements `Debug` and the common methods for a guard that wraps its [`Holds`].
 ///
-/// `Error` and `Unlocked` must be in scope, because the documentation links to them.
+/// An `exclusive` guard has one name and a token, a `shared` one has only the name, and a `set` has neither. `Error` and
+/// `Unlocked` must be in scope, because the documentation links to them.
 macro_rules! hold_methods {
-    ($guard:ident) => {
+    (exclusive $guard:ident) => {
+        impl $guard {
+            /// The fencing token. Send it with every write to the protected resource.
+            #[must_use]
+            pub fn token(&self) -> $crate::Token {
+                self.0.token
+            }
+        }
+
+        hold_methods!(@named $guard);
+        hold_methods!(@all $guard, $crate::Token, Self::token);
+    };
+    (shared $guard:ident) => {
+        hold_methods!(@named $guard);
+        hold_methods!(set $guard);
+    };
+    (set $guard:ident) => {
+        hold_methods!(@all $guard, (), |_| ());
+    };
+    (@named $guard:ident) => {
         impl $guard {
             /// The name of the object.
             #[must_use]
@@ -164,10 +116,8 @@ macro_rules! hold_methods {
                 self.0.hold.owner().as_str()
             }
         }
-
-        hold_methods!($guard without name);
     };
-    ($guard:ident without name) => {
+    (@all $guard:ident, $token:ty, $token_of:expr) => {
         impl $guard {
             /// The time until the current deadline by the local clock, or zero if the hold is lost.
             ///
@@ -195,8 +145,8 @@ macro_rules! hold_methods {
 
             /// Returns a read-only view of the hold that does not keep it alive.
             #[must_use]
-            pub fn handle(&self) -> $crate::HoldHandle {
-                $crate::object::guard::Holds::handle(&self.0)
+            pub fn handle(&self) -> $crate::HoldHandle<$token> {
+                $crate::HoldHandle::new($crate::object::guard::Holds::parts(&self.0), $token_of(self))
             }
 
             /// Extends the lease to at least `duration` from now.
@@ -238,36 +188,46 @@ macro_rules! hold_methods {
                 $crate::object::guard::Holds::release(self.0).await
             }
 
-            /// Runs `work`, cancels it if the hold is lost, and then releases the hold.
-            ///
-            /// The work receives a [`HoldHandle`](crate::HoldHandle). For work that must outlive its caller, use
-            /// [`carry`](Self::carry).
+            /// Like [`Mutex::run`](crate::Mutex::run), under this guard, which is released when the work ends.
             ///
             /// # Errors
-            /// [`Error::Lost`] if the hold was lost before its release, as for [`Mutex::run`](crate::Mutex::run).
+            /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
             ///
             /// # Cancelling
             /// The work is dropped, and then the hold is released in the background.
+            pub async fn run<T, E, F>(self, work: impl FnOnce($crate::HoldHandle<$token>) -> F) -> Result<T, E>
+            where
+                F: Future<Output = Result<T, E>>,
+                E: From<Error>,
+            {
+                let handle = self.handle();
+                $crate::object::work::run_under(self.0, || work(handle)).await
+            }
+
+            /// Like [`Mutex::carry`](crate::Mutex::carry), under this guard, which is released when the work ends.
             ///
-            /// ```
-            /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-            /// let keeper = lockkeeper::Keeper::embedded();
-            /// let guard = keeper.mutex("report").lock().await?;
-            /// let working = tokio::spawn(guard.run(|hold| async move { hold.token().get() }));
-            /// assert!(working.await.unwrap()? > 0);
-            /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
-            /// ```
-            pub async fn run<F: Future>(
-                self,
-                work: impl FnOnce($crate::HoldHandle) -> F,
-            ) -> Result<F::Output, Error> {
-                $crate::object::guard::run_under(self.0, work).await
+            /// # Errors
+            /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
+            ///
+            /// # Panics
+            /// If the work panics, the hold is released and the panic continues in the caller.
+            ///
+            /// # Cancelling
+            /// Once the future has been polled, the work runs to its end under the hold. Its result is dropped.
+            pub async fn carry<T, E, F>(self, work: impl FnOnce($crate::HoldHandle<$token>) -> F) -> Result<T, E>
+            where
+                F: Future<Output = Result<T, E>> + Send + 'static,
+                T: Send + 'static,
+                E: From<Error> + Send + 'static,
+            {
+                let work = work(self.handle());
+                $crate::object::work::carry_under(self.0, work).await
             }
         }
 
         impl std::fmt::Debug for $guard {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                $crate::object::guard::debug(&self.0, stringify!($guard), f)
+                self.handle().debug(stringify!($guard), f)
             }
         }
     };

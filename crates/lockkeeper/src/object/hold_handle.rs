@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use tokio::sync::oneshot;
 
-use crate::base::name::Name;
 use crate::base::token::Token;
 use crate::error::LossReason;
 use crate::service::Core;
@@ -24,31 +23,32 @@ use crate::service::wait_queue::GuardInner;
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
-/// let (token, remaining) = keeper
-///     .mutex("report")
-///     .run(|hold| async move { (hold.token(), hold.remaining()) })
-///     .await?;
-/// assert!(token.get() > 0 && !remaining.is_zero());
-/// # Ok(()) }
+/// keeper.mutex("report").run(async |hold| {
+///     println!("token {} is valid for {:?}", hold.token(), hold.remaining());
+///     Ok(())
+/// }).await
+/// # }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
+///
+/// # Holds without a token
+/// Read locks and permits are not exclusive, so they have no fencing token. A multi lock has one for each exclusive
+/// member, which [`token_of`](Self::token_of) returns. Their view is a `HoldHandle<()>`, which lacks the method
+/// [`token`](Self::token). Any view converts [into](From) that type.
+///
+/// ```compile_fail,E0599
+/// # async fn example(keeper: lockkeeper::Keeper) -> Result<lockkeeper::Token, lockkeeper::Error> {
+/// keeper.multi_mutex(["a", "b"]).run(async |hold| Ok(hold.token())).await
+/// # }
+/// ```
 #[derive(Clone)]
-pub struct HoldHandle {
+pub struct HoldHandle<T = Token> {
     /// A multi lock may have several.
     holds: Arc<[HoldView]>,
-    names: Arc<[(Name, Token)]>,
-    token: Token,
+    token: T,
 }
 
 impl HoldHandle {
-    pub(crate) fn new(inner: &Arc<GuardInner>) -> Self {
-        Self {
-            holds: [HoldView::of(inner)].into(),
-            names: [(inner.hold.target().name.clone(), inner.token)].into(),
-            token: inner.token,
-        }
-    }
-
     /// The view of a candidacy's term. It drops `in_use` with its last clone.
     pub(super) fn of_term(inner: &Arc<GuardInner>, in_use: oneshot::Sender<()>) -> Self {
         let view = HoldView {
@@ -60,7 +60,7 @@ impl HoldHandle {
         };
         Self {
             holds: [view].into(),
-            ..Self::new(inner)
+            token: inner.token,
         }
     }
 
@@ -73,29 +73,32 @@ impl HoldHandle {
         }
     }
 
-    /// The view of a multi lock.
-    pub(super) fn of_all(guards: &[Arc<GuardInner>]) -> Self {
-        let named = |guard: &Arc<GuardInner>| (guard.hold.target().name.clone(), guard.token);
+    /// The fencing token. Send it with every write to the protected resource.
+    #[must_use]
+    pub const fn token(&self) -> Token {
+        self.token
+    }
+}
+
+impl From<HoldHandle> for HoldHandle<()> {
+    fn from(handle: HoldHandle) -> Self {
         Self {
-            holds: guards.iter().map(HoldView::of).collect(),
-            names: guards.iter().map(named).collect(),
-            token: Token::new(0),
+            holds: handle.holds,
+            token: (),
         }
+    }
+}
+
+impl<T> HoldHandle<T> {
+    pub(super) fn new(guards: &[Arc<GuardInner>], token: T) -> Self {
+        let holds = guards.iter().map(HoldView::of).collect();
+        Self { holds, token }
     }
 
     /// The name of the object, or the first name of a multi lock.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.names[0].0.as_str()
-    }
-
-    /// The fencing token. Send it with every write to the protected resource.
-    ///
-    /// It is 0 for read locks and permits, which are not exclusive. It is also 0 for a multi lock, where each name has
-    /// [its own token](Self::token_of).
-    #[must_use]
-    pub const fn token(&self) -> Token {
-        self.token
+        self.holds[0].name()
     }
 
     /// The fencing token for one name of a multi lock, as in [`MultiLockGuard::token`](crate::MultiLockGuard::token).
@@ -103,12 +106,12 @@ impl HoldHandle {
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         let mut found = self.tokens().filter(|(member, _)| *member == name.as_ref());
         let (_, token) = found.next()?;
-        (token.get() != 0 && found.next().is_none()).then_some(token)
+        token.filter(|_| found.next().is_none())
     }
 
     /// Every name with its fencing token, as in [`MultiLockGuard::tokens`](crate::MultiLockGuard::tokens).
-    pub fn tokens(&self) -> impl Iterator<Item = (&str, Token)> {
-        self.names.iter().map(|(name, token)| (name.as_str(), *token))
+    pub fn tokens(&self) -> impl Iterator<Item = (&str, Option<Token>)> {
+        self.holds.iter().map(|view| (view.name(), view.token))
     }
 
     /// The time until the deadline, or zero if the hold is lost or released.
@@ -139,7 +142,7 @@ impl HoldHandle {
     ///
     /// It never completes if the lock is released normally, except for the [term of a candidacy](crate::Candidacy::hold).
     /// The future is cancel safe.
-    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
+    pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
             let ends = Vec::from_iter(holds.iter().map(HoldView::loss).map(Box::pin));
@@ -151,15 +154,23 @@ impl HoldHandle {
             std::future::pending().await
         }
     }
+
+    /// The `Debug` output, also of a guard. It omits the owner id, which is a secret.
+    pub(super) fn debug(&self, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut output = f.debug_struct(type_name);
+        for view in &*self.holds {
+            output.field("name", &view.hold.target().name);
+            if let Some(token) = &view.token {
+                output.field("token", token);
+            }
+        }
+        output.field("state", &self.state()).finish_non_exhaustive()
+    }
 }
 
-impl fmt::Debug for HoldHandle {
+impl<T> fmt::Debug for HoldHandle<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut output = f.debug_struct("HoldHandle");
-        for (name, token) in &*self.names {
-            output.field("name", name).field("token", token);
-        }
-        output.finish_non_exhaustive()
+        self.debug("HoldHandle", f)
     }
 }
 
@@ -168,6 +179,7 @@ struct HoldView {
     inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
+    token: Option<Token>,
     /// Set if a candidacy owns the guard. The work then does not control the release, and must learn of it.
     term: Option<TermView>,
 }
@@ -183,8 +195,13 @@ impl HoldView {
             inner: Arc::downgrade(inner),
             hold: Arc::clone(&inner.hold),
             core: Arc::clone(inner.core()),
+            token: inner.token.checked(),
             term: None,
         }
+    }
+
+    fn name(&self) -> &str {
+        self.hold.target().name.as_str()
     }
 
     fn remaining(&self) -> Duration {

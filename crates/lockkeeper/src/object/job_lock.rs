@@ -1,24 +1,26 @@
 //! The job lock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::mutex::MutexGuard;
+use super::guard::hold_methods;
 use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
 use crate::engine::{Layout, job_lock_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::object::hold_handle::HoldHandle;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// The upper limit of [`JobLock::at_least`].
 const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// A lock that runs a scheduled job at most once per period, across processes.
 ///
-/// A caller gets [`JobRun::Skipped`] while another run is in progress, or if the last run started too recently. This
-/// is not an error: another process has done the job for this period.
+/// A caller skips the job while another run is in progress, or if the last run started too recently. This is not an
+/// error: another process has done the job for this period.
 ///
 /// - [`at_least`](Self::at_least) is the *period*: the minimum interval between the starts of two runs. The server
 ///   stores it before the caller gets its guard, so it does not depend on how the run ends.
@@ -33,7 +35,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///
 /// # What it promises
 /// No other run starts within the period, provided that the server neither loses data nor steps its clock. Only
-/// [`abandon`](MutexGuard::abandon) and a forced unlock end it early. The period is measured on the server's clock,
+/// [`abandon`](JobGuard::abandon) and a forced unlock end it early. The period is measured on the server's clock,
 /// so skewed client clocks cannot cause a second run. After a **failover** to a replica that had not received the
 /// grant, another run may start.
 ///
@@ -46,7 +48,6 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
-/// use lockkeeper::JobRun;
 /// use std::time::Duration;
 ///
 /// let keeper = lockkeeper::Keeper::embedded();
@@ -54,9 +55,9 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///     .job_lock("send-reminders")
 ///     .at_least(Duration::from_secs(55 * 60))
 ///     .at_most(Duration::from_secs(10 * 60));
-/// match hourly.run(|_| async { /* send them */ }).await? {
-///     JobRun::Started(()) => println!("sent"),
-///     JobRun::Skipped => println!("another process ran the job this hour"),
+/// match hourly.run(async |_hold| Ok::<_, lockkeeper::Error>(12)).await? {
+///     Some(count) => println!("sent {count} reminders"),
+///     None => println!("another process ran the job this hour"),
 /// }
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
@@ -68,57 +69,51 @@ pub struct JobLock {
     queue: QueueRef,
 }
 
-/// Whether this caller got the run of a [`JobLock`].
+/// Whether [`JobLock::try_start`] got the run.
 ///
-/// Unlike an `Option`, it must be used, because it contains the run's guard or the work's own result.
+/// The run lasts only as long as its guard, so take the guard out of this value and keep it during the work.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-/// let job = lockkeeper::Keeper::embedded().job_lock("import");
-/// // The first `?` is for the lock, and the second is for the work.
-/// let rows = job.run(async |_hold| "12".parse::<u32>()).await?.into_result()?;
-/// assert_eq!(rows, Some(12));
-/// # Ok::<(), Box<dyn std::error::Error>>(()) }).unwrap();
+/// use lockkeeper::{JobRun, Keeper};
+///
+/// if let JobRun::Started(guard) = Keeper::embedded().job_lock("import").try_start().await? {
+///     // ... the work ...
+///     guard.unlock().await?;
+/// }
+/// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "the job may have been skipped or have failed; match on this, or call `started` or `into_result`"]
-pub enum JobRun<T> {
-    /// This caller got the run. The value is the guard from `try_start`, or the work's output from `run`.
-    Started(T),
+#[derive(Debug)]
+#[must_use = "the run ends at once if its guard is unused"]
+pub enum JobRun {
+    /// This caller got the run.
+    Started(JobGuard),
     /// Another run is in progress, or its cooldown has not ended.
     Skipped,
 }
 
-impl<T> JobRun<T> {
-    /// The guard or the work's output, or `None` if the job was skipped.
-    #[must_use = "this is the run's guard, or the work's own result"]
-    pub fn started(self) -> Option<T> {
-        match self {
-            Self::Started(value) => Some(value),
-            Self::Skipped => None,
-        }
-    }
+/// A run of a [`JobLock`]. Dropping the guard ends the run, and the cooldown follows.
+///
+/// Ownership and dropping work as for [`MutexGuard`](crate::MutexGuard). [`JobRun`] has an example.
+#[must_use = "the run ends at once if the guard is unused"]
+pub struct JobGuard(Arc<GuardInner>);
 
-    /// Whether this caller got the run.
-    #[must_use]
-    pub const fn is_started(&self) -> bool {
-        matches!(self, Self::Started(_))
-    }
+hold_methods!(exclusive JobGuard);
 
-    /// Whether the job was left to another run.
-    #[must_use]
-    pub const fn is_skipped(&self) -> bool {
-        !self.is_started()
-    }
-}
-
-impl<T, E> JobRun<Result<T, E>> {
-    /// The value of work that has succeeded, or `None` if the job was skipped.
+impl JobGuard {
+    /// Ends the run and revokes its period, so another process can start at once.
+    ///
+    /// Use this if the job turns out to be impossible in this process. If the hold is already lost, the period is
+    /// revoked in the background.
     ///
     /// # Errors
-    /// The work's own error.
-    pub fn into_result(self) -> Result<Option<T>, E> {
-        self.started().transpose()
+    /// The errors of [`unlock`](Self::unlock).
+    ///
+    /// # Cancelling
+    /// The release continues in the background.
+    pub async fn abandon(self) -> Result<Unlocked, Error> {
+        self.0.hold.keep_period(false);
+        self.unlock().await
     }
 }
 
@@ -131,8 +126,9 @@ impl Keeper {
     ///
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let nightly = keeper.job_lock("nightly-report").at_least(Duration::from_secs(20 * 3600));
-    /// assert!(nightly.run(|_| async { "written" }).await?.is_started());
-    /// assert!(nightly.run(|_| async { "twice" }).await?.is_skipped());
+    /// let report = async |_hold| Ok::<_, lockkeeper::Error>("written");
+    /// assert_eq!(nightly.run(report).await?, Some("written"));
+    /// assert_eq!(nightly.run(report).await?, None);
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn job_lock(&self, name: impl AsRef<str>) -> JobLock {
@@ -165,7 +161,7 @@ impl JobLock {
     /// Sets how long a call waits for another run or a cooldown to end. By default it does not wait.
     ///
     /// This also replaces the time limit for [retries](Self::try_start). Zero allows a single attempt.
-    pub const fn wait(mut self, wait: Duration) -> Self {
+    pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
     }
@@ -180,8 +176,8 @@ impl JobLock {
     ///
     /// Returns [`JobRun::Skipped`] if another run is in progress or its cooldown has not ended.
     ///
-    /// Releasing or dropping the guard starts the cooldown, for which [`unlock`](MutexGuard::unlock) returns
-    /// [`Unlocked::Cooldown`](crate::Unlocked::Cooldown). [`abandon`](MutexGuard::abandon) ends the run without one.
+    /// Releasing or dropping the guard starts the cooldown, for which [`unlock`](JobGuard::unlock) returns
+    /// [`Unlocked::Cooldown`]. [`abandon`](JobGuard::abandon) ends the run without one.
     ///
     /// # Retries
     /// A short outage should not cost the job its period, so the call repeats itself after each
@@ -201,11 +197,11 @@ impl JobLock {
     /// # Cancelling
     /// A late grant is revoked in the background, together with its period. The period stays if the process exits
     /// before the server has replied.
-    pub async fn try_start(&self) -> Result<JobRun<MutexGuard>, Error> {
+    pub async fn try_start(&self) -> Result<JobRun, Error> {
         self.acquire().await
     }
 
-    fn acquire(&self) -> BoxFuture<'_, Result<JobRun<MutexGuard>, Error>> {
+    fn acquire(&self) -> BoxFuture<'_, Result<JobRun, Error>> {
         Box::pin(async move {
             if self.options.period > MAX_COOLDOWN {
                 return Err(too_long(self.options.period, MAX_COOLDOWN));
@@ -222,29 +218,11 @@ impl JobLock {
                     inner.hold.keep_period(true);
                     // A keeper that closed just before may have revoked the period, so this run must not start.
                     (inner.core().check_open()).inspect_err(|_| inner.hold.keep_period(false))?;
-                    Ok(JobRun::Started(MutexGuard(inner)))
+                    Ok(JobRun::Started(JobGuard(inner)))
                 }
                 Err(error) if error.is_contention() => Ok(JobRun::Skipped),
                 Err(error) => Err(error),
             }
         })
-    }
-
-    /// Runs `work`, or skips it during another run or its cooldown.
-    ///
-    /// As with [`Mutex::run`](crate::Mutex::run), the work is cancelled if the hold is lost. If the work returns a
-    /// `Result`, [`JobRun::into_result`] gives you its error.
-    ///
-    /// # Errors
-    /// - The errors of [`try_start`](Self::try_start). The work has not started in that case.
-    /// - [`Error::Lost`] if the hold was lost before its release. The period applies anyway.
-    ///
-    /// # Cancelling
-    /// The work is dropped. The period applies anyway.
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<JobRun<F::Output>, Error> {
-        match self.try_start().await? {
-            JobRun::Started(guard) => guard.run(work).await.map(JobRun::Started),
-            JobRun::Skipped => Ok(JobRun::Skipped),
-        }
     }
 }

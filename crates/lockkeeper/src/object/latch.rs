@@ -88,7 +88,7 @@ impl Keeper {
 
 impl CountDownLatch {
     /// Sets the time limit of [`wait`](Self::wait). By default there is none. Zero checks the latch once.
-    pub const fn limit(mut self, limit: Duration) -> Self {
+    pub const fn max_wait(mut self, limit: Duration) -> Self {
         self.limit = Some(limit);
         self
     }
@@ -159,7 +159,7 @@ impl CountDownLatch {
     /// later.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the latch is still closed at the [limit](Self::limit).
+    /// - [`Error::TimedOut`] if the latch is still closed at the [wait limit](Self::max_wait).
     /// - [`Error::Unreachable`] if the server does not reply within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.

@@ -4,7 +4,6 @@ mod any;
 mod barrier;
 mod blocking;
 mod candidacy;
-mod carry;
 mod election;
 mod guard;
 mod hold_handle;
@@ -12,9 +11,11 @@ mod job_lock;
 mod latch;
 mod multi;
 mod mutex;
+mod run;
 mod rwlock;
 mod scope;
 mod semaphore;
+mod work;
 
 pub(crate) mod options;
 
@@ -24,7 +25,7 @@ pub use blocking::BlockingGuard;
 pub use candidacy::Candidacy;
 pub use election::{Election, Leader, Observation};
 pub use hold_handle::HoldHandle;
-pub use job_lock::{JobLock, JobRun};
+pub use job_lock::{JobGuard, JobLock, JobRun};
 pub use latch::{CountDownLatch, LatchEnd};
 pub use multi::{MultiLock, MultiLockGuard};
 pub use mutex::{Mutex, MutexGuard};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::guard::{Holds, all_of, hold_methods};
-use super::hold_handle::HoldHandle;
 use super::mutex::Mutex;
 use super::options::{Options, QueueRef, hold_options};
 use super::rwlock::RwLock;
@@ -14,7 +13,7 @@ use crate::base::name::Name;
 use crate::base::random::HashSet;
 use crate::base::token::Token;
 use crate::engine::Layout;
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::Budget;
 use crate::service::hold::Unlocked;
@@ -43,7 +42,7 @@ const MAX_NAMES: usize = 1_000;
 ///     .mutex(redis.mutex("supplier:7"))
 ///     .write(redis.rwlock("prices"))
 ///     .permit(etcd.semaphore("imports").permits(3))
-///     .wait(Duration::from_secs(5));
+///     .max_wait(Duration::from_secs(5));
 /// let guard = import.lock().await?;
 /// assert!(guard.token("prices").is_some());
 /// guard.unlock().await?;
@@ -184,31 +183,10 @@ impl MultiLock {
         self.acquire(Budget::Try).await
     }
 
-    /// Runs `work` under all members, and cancels it if one is lost. See [`Mutex::run`].
-    ///
-    /// # Errors
-    /// The errors of [`Mutex::run`].
-    ///
-    /// # Cancelling
-    /// The work is dropped, and then the members are released in the background.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let keeper = lockkeeper::Keeper::embedded();
-    /// let both = keeper.multi_mutex(["a", "b"]);
-    /// let fence = both.run(|hold| async move { hold.token_of("a") }).await?;
-    /// assert!(fence.is_some());
-    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
-    /// ```
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
-        self.lock().await?.run(work).await
-    }
-
     fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MultiLockGuard, Error>> {
         Box::pin(async move {
             let guards = acquire_all(&self.checked(budget)?, budget).await?;
-            let handle = HoldHandle::of_all(&guards);
-            Ok(MultiLockGuard(HeldSet { guards, handle }))
+            Ok(MultiLockGuard(guards))
         })
     }
 
@@ -228,7 +206,7 @@ impl MultiLock {
 
 fn repeated(name: &Name) -> Error {
     Error::invalid(
-        "name",
+        InvalidInput::Name,
         format!("\"{name}\" is in the multi lock twice; add it only once"),
     )
 }
@@ -241,26 +219,17 @@ fn check_count(count: usize) -> Result<(), Error> {
             format!("a multi lock takes at most {MAX_NAMES} names, not {count}; use one name for a group of resources")
         }
     };
-    Err(Error::invalid("name", detail))
+    Err(Error::invalid(InvalidInput::Name, detail))
 }
 
 /// The holds of a multi lock, in the order in which its members were added.
-pub(super) struct HeldSet {
-    guards: Vec<Arc<GuardInner>>,
-    handle: HoldHandle,
-}
-
-impl Holds for HeldSet {
+impl Holds for Vec<Arc<GuardInner>> {
     fn parts(&self) -> &[Arc<GuardInner>] {
-        &self.guards
-    }
-
-    fn handle(&self) -> HoldHandle {
-        self.handle.clone()
+        self
     }
 
     async fn release(self) -> Result<Unlocked, Error> {
-        let releases = Vec::from_iter(self.guards.into_iter().map(GuardInner::unlock));
+        let releases = Vec::from_iter(self.into_iter().map(GuardInner::unlock));
         let outcomes = all_of(join_all(releases).await)?;
         let other = outcomes.into_iter().find(|outcome| *outcome != Unlocked::Freed);
         Ok(other.unwrap_or(Unlocked::Freed))
@@ -284,14 +253,14 @@ impl Holds for HeldSet {
 /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
 #[must_use = "the locks are released at once if the guard is unused"]
-pub struct MultiLockGuard(pub(super) HeldSet);
+pub struct MultiLockGuard(Vec<Arc<GuardInner>>);
 
-hold_methods!(MultiLockGuard without name);
+hold_methods!(set MultiLockGuard);
 
 impl MultiLockGuard {
     /// The names, in the order in which they were added.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.tokens().map(|(name, _)| name)
+        self.0.iter().map(|guard| guard.hold.target().name.as_str())
     }
 
     /// The fencing token of `name`. Send it with every write to the resource that the name protects.
@@ -300,16 +269,16 @@ impl MultiLockGuard {
     /// [`tokens`](Self::tokens).
     #[must_use]
     pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
-        self.0.handle.token_of(name)
+        self.handle().token_of(name)
     }
 
-    /// Every name with its fencing token, in the order of [`names`](Self::names). Read locks and permits have 0.
-    pub fn tokens(&self) -> impl Iterator<Item = (&str, Token)> {
-        self.0.handle.tokens()
+    /// Every name with its fencing token, in the order of [`names`](Self::names). Read locks and permits have none.
+    pub fn tokens(&self) -> impl Iterator<Item = (&str, Option<Token>)> {
+        self.names().zip(self.0.iter().map(|guard| guard.token.checked()))
     }
 
     /// The owner id of each name, in the same order. One is enough to release its hold, so keep them out of logs.
     pub fn owners(&self) -> impl Iterator<Item = &str> {
-        self.0.guards.iter().map(|guard| guard.hold.owner().as_str())
+        self.0.iter().map(|guard| guard.hold.owner().as_str())
     }
 }

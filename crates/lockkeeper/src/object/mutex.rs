@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use super::hold_handle::HoldHandle;
 use super::options::{Options, QueueRef, hold_options};
-use crate::base::token::Token;
 use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -36,7 +34,7 @@ use crate::service::waiting::SPINNING;
 /// use std::time::Duration;
 ///
 /// let keeper = Keeper::embedded();
-/// let mutex = keeper.mutex("order:1001").lease(Lease::fixed(Duration::from_secs(10))).wait(Duration::from_secs(5));
+/// let mutex = keeper.mutex("order:1001").lease(Lease::fixed(Duration::from_secs(10))).max_wait(Duration::from_secs(5));
 /// let guard = mutex.lock().await?;
 /// assert!(mutex.try_lock().await.is_err());
 /// guard.unlock().await?;
@@ -85,8 +83,8 @@ impl Keeper {
     /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
     /// the queue. There is no local hand-off, so every unlock sends a request.
     ///
-    /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position for its
-    /// [lease](crate::guide::consensus#sessions).
+    /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position until its
+    /// [session](crate::guide::consensus#sessions) expires.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -146,7 +144,7 @@ impl Mutex {
     /// handler, use [`carry`](Self::carry) instead.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
@@ -176,41 +174,12 @@ impl Mutex {
         let request = self.options.trying()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
     }
-
-    /// Runs `work` under the lock, and cancels it if the lock is lost.
-    ///
-    /// The work receives a [`HoldHandle`] with the token and the remaining time. The lock is released only after the
-    /// work's future is dropped. A release that the server does not confirm within the response limit is no error,
-    /// because the client retries it in the background. A loss that only such a release finds is not reported.
-    ///
-    /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
-    ///
-    /// # Errors
-    /// - The errors of [`lock`](Self::lock). The work has not started in that case.
-    /// - [`Error::Lost`] if the hold was lost before its release. Any part of the work, or all of it, may have taken
-    ///   effect. If you need the value of finished work even then, let the work assign it to a variable.
-    ///
-    /// # Cancelling
-    /// The work is dropped, and then the hold is released in the background. A request that the work has already sent
-    /// may thus run without the lock. In an HTTP handler, use [`carry`](Self::carry) instead.
-    ///
-    /// ```
-    /// # async fn example() -> Result<(), lockkeeper::Error> {
-    /// let keeper = lockkeeper::Keeper::embedded();
-    /// let token = keeper.mutex("report").run(|hold| async move { hold.token().get() }).await?;
-    /// assert!(token > 0);
-    /// # Ok(()) }
-    /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
-    /// ```
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
-        self.lock().await?.run(work).await
-    }
 }
 
 /// An exclusive hold on one name. Dropping the guard releases it.
 ///
-/// It is the guard of a [`Mutex`](crate::Mutex), of a run of a [`JobLock`](crate::JobLock), and of the leader of an
-/// [`Election`](crate::Election).
+/// It is the guard of a [`Mutex`](crate::Mutex), and of the leader of an [`Election`](crate::Election). A leader's token
+/// is the number of its term.
 ///
 /// The guard owns the lock, and is not tied to a thread or task. You can send it to another task and release it there.
 ///
@@ -231,27 +200,4 @@ impl Mutex {
 #[must_use = "the lock is released at once if the guard is unused"]
 pub struct MutexGuard(pub(crate) Arc<GuardInner>);
 
-hold_methods!(MutexGuard);
-
-impl MutexGuard {
-    /// The fencing token. Send it with every write to the protected resource. For a leader, it is the term.
-    #[must_use]
-    pub fn token(&self) -> Token {
-        self.0.token
-    }
-
-    /// Ends the run of a [`JobLock`](crate::JobLock) and revokes its period, so another process can start at once.
-    ///
-    /// Use this if the job turns out to be impossible in this process. If the hold is already lost, the period is
-    /// revoked in the background. Other holds have no period, so there it is the same as [`unlock`](Self::unlock).
-    ///
-    /// # Errors
-    /// The errors of [`unlock`](Self::unlock).
-    ///
-    /// # Cancelling
-    /// The release continues in the background.
-    pub async fn abandon(self) -> Result<Unlocked, Error> {
-        self.0.hold.keep_period(false);
-        self.unlock().await
-    }
-}
+hold_methods!(exclusive MutexGuard);

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::Lease;
 use crate::engine::{Action, Layout, ObjectSpec, Outcome, mutex_in};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::{Budget, HoldSpec, Request};
 use crate::service::operation::operate;
@@ -109,7 +109,7 @@ macro_rules! hold_options {
         ///
         /// The call returns on time even if the server is frozen or down. Its error distinguishes *busy* from
         /// *unreachable*.
-        pub const fn wait(mut self, wait: std::time::Duration) -> Self {
+        pub const fn max_wait(mut self, wait: std::time::Duration) -> Self {
             self.options.wait = Some(wait);
             self
         }
@@ -151,7 +151,7 @@ impl QueueRef {
             Ok(ObjectSpec { kind, layout: own, .. }) if *own != layout => {
                 let detail =
                     format!("a {kind} supports only Redisson's layout; keep the default or use an ordinary mutex");
-                Self(Err(Error::invalid("layout", detail)))
+                Self(Err(Error::invalid(InvalidInput::Layout, detail)))
             }
             _ => self,
         }

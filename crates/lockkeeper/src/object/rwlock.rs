@@ -6,7 +6,6 @@ use futures_util::future::BoxFuture;
 
 use super::guard::hold_methods;
 use super::options::{Options, QueueRef, hold_options, sibling};
-use crate::base::token::Token;
 use crate::engine::{READER, WRITER};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -34,8 +33,8 @@ use crate::service::wait_queue::GuardInner;
 /// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
 /// On **PostgreSQL, etcd and ZooKeeper**, readers and writers instead share one queue, and are served in its order. The
-/// writers of one process join it one at a time. A crashed caller keeps its position for its
-/// [lease](crate::guide::consensus#sessions).
+/// writers of one process join it one at a time. A crashed caller keeps its position until its
+/// [session](crate::guide::consensus#sessions) expires.
 ///
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for
@@ -97,7 +96,7 @@ impl RwLock {
     /// the two calls, they deadlock. Use a [scope](crate::Scope) to re-enter the first hold instead.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
@@ -179,7 +178,7 @@ impl RwLock {
 #[must_use = "the lock is released at once if the guard is unused"]
 pub struct RwLockReadGuard(pub(crate) Arc<GuardInner>);
 
-hold_methods!(RwLockReadGuard);
+hold_methods!(shared RwLockReadGuard);
 
 impl RwLockReadGuard {
     /// Atomically upgrades to the write lock if there is no other reader.
@@ -252,15 +251,9 @@ impl RwLockReadGuard {
 #[must_use = "the lock is released at once if the guard is unused"]
 pub struct RwLockWriteGuard(pub(crate) Arc<GuardInner>);
 
-hold_methods!(RwLockWriteGuard);
+hold_methods!(exclusive RwLockWriteGuard);
 
 impl RwLockWriteGuard {
-    /// The fencing token. Send it with every write to the protected resource.
-    #[must_use]
-    pub fn token(&self) -> Token {
-        self.0.token
-    }
-
     /// Atomically downgrades to a read lock, and wakes the waiting readers.
     ///
     /// No other writer can acquire the lock in between.

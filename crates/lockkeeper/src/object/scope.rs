@@ -7,7 +7,7 @@ use super::mutex::{Mutex, MutexGuard};
 use super::options::{Options, QueueRef};
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::base::lock;
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::service::attempt::Request;
 use crate::service::wait_queue::GuardInner;
 
@@ -145,7 +145,7 @@ impl Scope {
                      release the read lock first",
                     queue.get()?.target.name
                 );
-                return Err(Error::invalid("call", detail));
+                return Err(Error::invalid(InvalidInput::Call, detail));
             }
             (_, existing) => existing,
         };
@@ -197,7 +197,7 @@ fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>,
         inner.duration(),
         outer.duration()
     );
-    Err(Error::invalid("lease", detail))
+    Err(Error::invalid(InvalidInput::Lease, detail))
 }
 
 impl fmt::Debug for Scope {

@@ -3,7 +3,7 @@
 //! [`FENCE`] makes a paused holder harmless without a column in your tables. It serves locks on every store and works
 //! with every driver, so this module needs no cargo feature. The [guide](crate::guide::postgres#fencing) has an example.
 
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// The schema that a keeper uses unless its URL has `?lockkeeper-schema=`.
 pub const DEFAULT_SCHEMA: &str = "lockkeeper";
@@ -101,8 +101,8 @@ pub(crate) fn identifier(name: &str) -> Result<String, Error> {
         DEFAULT_SCHEMA => Ok(name.to_owned()),
         _ if (1..=63).contains(&name.len()) && name.bytes().all(is_allowed) => Ok(format!("\"{name}\"")),
         _ => Err(Error::invalid(
-            "schema",
-            "it must have 1 to 63 characters from a-z, 0-9 and _",
+            InvalidInput::Configuration,
+            "the name of the schema must have 1 to 63 characters from a-z, 0-9 and _",
         )),
     }
 }

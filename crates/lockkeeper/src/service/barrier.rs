@@ -16,7 +16,7 @@ use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// How long a timed-out caller waits to learn whether its round opened at the last moment.
 const LEAVE_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -203,7 +203,7 @@ impl BarrierHeartbeat {
                          reset the barrier",
                         self.parties
                     );
-                    return Err(Error::invalid("number of parties", detail));
+                    return Err(Error::invalid(InvalidInput::Parties, detail));
                 }
                 ParticipantState::Waiting { time_left, .. } | ParticipantState::Full { time_left } => {
                     (RoundProgress::Waiting, time_left)

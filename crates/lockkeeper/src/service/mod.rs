@@ -314,10 +314,12 @@ impl Core {
     pub(crate) fn check(&self, target: &Target) -> Result<(), Error> {
         self.check_open()?;
         let kind = target.spec.kind;
-        target
-            .support
-            .refusal
-            .map_or(Ok(()), |because| Err(Error::Unsupported { kind, because }))
+        target.support.refusal.map_or(Ok(()), |detail| {
+            Err(Error::Unsupported {
+                kind,
+                detail: detail.to_owned(),
+            })
+        })
     }
 
     pub(crate) fn mark_closed(&self) {

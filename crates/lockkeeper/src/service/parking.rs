@@ -11,7 +11,7 @@ use tokio::task::coop;
 
 use super::Core;
 use super::executor::Executor;
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 /// Runs a future on this thread. The keeper's executor drives its timers and connections.
 pub(crate) fn block_on<F: Future>(core: &Core, future: F) -> Result<F::Output, Error> {
@@ -110,7 +110,7 @@ pub(crate) fn check_may_block() -> Result<(), Error> {
     probes.into_iter().rev().for_each(drop);
     if is_task {
         let detail = "blocking inside async code; await the async method, or move the call into tokio's spawn_blocking";
-        return Err(Error::invalid("call", detail));
+        return Err(Error::invalid(InvalidInput::Call, detail));
     }
     Ok(())
 }

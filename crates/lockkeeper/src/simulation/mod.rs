@@ -20,3 +20,9 @@ pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
 #[cfg(feature = "etcd")]
 pub use self::session::{Flavour, SessionBackup, SessionDefect, SessionModel, SessionOptions};
 pub use crate::base::random::seeded::{Seeded, seed};
+
+/// An [`Error::Busy`](crate::Error::Busy), which only the library can create.
+pub fn busy(name: &str, time_left: Option<std::time::Duration>) -> crate::Error {
+    let name = name.to_owned();
+    crate::Error::Busy { name, time_left }
+}

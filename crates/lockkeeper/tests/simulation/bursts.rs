@@ -8,7 +8,7 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ROUND_TRIP, acquires, ms, secs, spawn, timed};
+use crate::fixture::{Bed, ROUND_TRIP, Started, acquires, ms, secs, spawn, timed};
 
 /// It takes the server longer than a response limit.
 const BURST: usize = 1_000;
@@ -139,7 +139,7 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
     network.freeze(0);
     let tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
-    let (limited, unlimited) = (keeper.mutex("limited").wait(ms(700)), keeper.mutex("unlimited"));
+    let (limited, unlimited) = (keeper.mutex("limited").max_wait(ms(700)), keeper.mutex("unlimited"));
     let (limited, unlimited) = tokio::join!(timed(limited.lock()), timed(unlimited.lock()));
     let tries = join_all(tries).await.into_iter().map(|tried| (tried.unwrap(), secs(2)));
     for ((ended, took), expected) in tries.chain([(limited, ms(700)), (unlimited, secs(10))]) {
@@ -156,7 +156,7 @@ async fn a_time_limit_covers_the_queue_and_leaves_nothing_behind(family: Family)
     let _first = join_all(tries(&keeper, "first", 1)).await;
     let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
-    let (ended, took) = timed(keeper.mutex("last").wait(ms(2_500)).lock()).await;
+    let (ended, took) = timed(keeper.mutex("last").max_wait(ms(2_500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(2_500));
     sleep(time_for(BURST)).await;

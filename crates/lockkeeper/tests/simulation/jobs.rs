@@ -8,7 +8,7 @@ use lockkeeper::{Error, JobLock, Keeper, KeeperBuilder, Refusal};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{acquires, ms, releases, secs, timed};
+use crate::fixture::{Started, acquires, ms, releases, secs, timed};
 
 const PERIOD: Duration = secs(300);
 
@@ -164,7 +164,7 @@ async fn only_retryable_errors_are_retried_and_only_if_the_caller_allows() {
         let machine = fleet.machine();
         machine.link.on(acquires("job")).refuse(refusal);
         let job = machine.job.clone().at_least(period);
-        let job = wait.into_iter().fold(job, JobLock::wait);
+        let job = wait.into_iter().fold(job, JobLock::max_wait);
         assert!(matches!(starts(&job).await, Err(Error::Refused { .. })));
         assert_eq!(machine.link.count(&acquires("job")), 1);
     }

@@ -94,7 +94,7 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
     for length in [secs(20), PAUSE] {
         let bed = Bed::new(Layout::Redisson);
         let client = bed.client();
-        let semaphore = counter(&client, 3).await.wait(secs(600));
+        let semaphore = counter(&client, 3).await.max_wait(secs(600));
         let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
         let mut acquiring = pin!(semaphore.acquire(1));
         timeout(secs(1), &mut acquiring).await.unwrap_err();
@@ -114,7 +114,7 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
 async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
-    let semaphore = counter(&client, 3).await.wait(secs(600));
+    let semaphore = counter(&client, 3).await.max_wait(secs(600));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
     let mut acquiring = pin!(semaphore.acquire(1));
     timeout(secs(1), &mut acquiring).await.unwrap_err();
@@ -131,8 +131,8 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
 async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
-    let patient = counter(&client, 3).await.wait(secs(600));
-    let hasty = patient.clone().wait(secs(15));
+    let patient = counter(&client, 3).await.max_wait(secs(600));
+    let hasty = patient.clone().max_wait(secs(15));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
     let second = async {
         sleep(secs(1)).await;
@@ -153,7 +153,7 @@ async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
     let (bed, clock) = (Bed::new(Layout::Redisson), SteeredClock::running());
     let client = bed.client_from(Keeper::builder().clock(clock.clone()));
     client.link.set_latency(Duration::ZERO);
-    let semaphore = counter(&client, 3).await.wait(secs(600));
+    let semaphore = counter(&client, 3).await.max_wait(secs(600));
     let lost = client.link.on(acquires("a")).lose_replies();
     let mut acquiring = pin!(semaphore.acquire(1));
     // The first attempt has just failed.

@@ -7,7 +7,7 @@ use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, Redi
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, Refusal};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{locking, ms, secs, timed};
+use crate::fixture::{locking, ms, secs, succeeding, timed};
 
 const DELAY: Duration = ms(2_650);
 
@@ -161,7 +161,7 @@ async fn an_unanswered_wait_times_out_only_at_its_own_limit() {
     let (link, builder) = (network.link(), Keeper::builder().unreachable_after(Duration::MAX));
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
-    let (result, took) = beside_quick_calls(&keeper, timed(keeper.latch("a").limit(secs(400)).wait())).await;
+    let (result, took) = beside_quick_calls(&keeper, timed(keeper.latch("a").max_wait(secs(400)).wait())).await;
     assert!(
         matches!(result, Err(Error::TimedOut { .. })) && took >= secs(400),
         "{result:?}"
@@ -177,7 +177,7 @@ async fn only_a_refusal_that_has_passed_gives_way_to_a_timeout(refusal: Refusal)
     let requests = || link.on(Matcher::requests().named("a"));
     let _refusing = requests().nth(1).refuse(refusal);
     let _silent = requests().nth(2).black_hole();
-    match beside_quick_calls(&keeper, keeper.latch("a").limit(secs(1)).wait()).await {
+    match beside_quick_calls(&keeper, keeper.latch("a").max_wait(secs(1)).wait()).await {
         Err(Error::TimedOut { .. }) if refusal == Refusal::NotReady => {}
         Err(Error::Refused { .. }) if refusal == Refusal::Durability => {}
         result => panic!("{result:?}"),
@@ -199,7 +199,7 @@ async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore
     for outage in [20, 59, 61, 95, 200].map(secs) {
         let (_seeded, network) = (seed(1), Network::new());
         let [(cut_off, link), (other, _)] = keepers(&network, store);
-        let [once, twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).limit(secs(600)));
+        let [once, twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).max_wait(secs(600)));
         let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
         let cutting = async {
             sleep(secs(1)).await;
@@ -223,7 +223,11 @@ async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_al
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
     let refusing = link.on(Matcher::any()).refuse_connections();
     let barrier = keeper.barrier("a", 1);
-    let barrier = if has_limit { barrier.limit(secs(600)) } else { barrier };
+    let barrier = if has_limit {
+        barrier.max_wait(secs(600))
+    } else {
+        barrier
+    };
     let mut waiting = pin!(barrier.wait());
     timeout(secs(300), &mut waiting).await.unwrap_err();
     refusing.remove();
@@ -252,10 +256,10 @@ async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), (other, _)] = keepers(&network, store);
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let (result, took) = timed(guard.run(async |_| link.partition_for(secs(6)))).await;
+    let (result, took) = timed(guard.run(|_| succeeding(async { link.partition_for(secs(6)) }))).await;
     assert!(result.is_ok() && took < secs(3), "{result:?} after {took:?}");
     // The release goes on in the background.
-    drop(other.mutex("a").wait(secs(15)).lock().await.unwrap());
+    drop(other.mutex("a").max_wait(secs(15)).lock().await.unwrap());
 }
 
 #[test(paused)]

@@ -109,14 +109,10 @@ pub(crate) async fn other_mutexes_exclude_the_peer(stage: Stage) {
 
 pub(crate) async fn a_cooldown_excludes_the_peer(stage: Stage) {
     let (keeper, period) = (stage.keeper().await, Duration::from_secs(2));
-    let (start, mut waiter) = (Instant::now(), None);
+    let start = Instant::now();
     let job = keeper.job_lock(stage.name).at_least(period);
-    job.run(async |_| waiter = Some(stage.enqueue(Theirs, 1).await))
-        .await
-        .unwrap()
-        .started()
-        .expect("no other run");
-    let theirs = waiter.expect("the job ran").granted().await;
+    let waiter = job.run(async |_| Ok::<_, Error>(stage.enqueue(Theirs, 1).await));
+    let theirs = waiter.await.unwrap().expect("no other run").granted().await;
     // The cooldown is counted in whole milliseconds.
     assert!(
         start.elapsed() >= period - Duration::from_millis(2),

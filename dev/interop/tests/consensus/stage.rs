@@ -112,7 +112,7 @@ impl Stage {
     pub(crate) async fn acquire_with(self, keeper: Keeper, caller: usize, wait: Duration) -> Result<Held, Error> {
         macro_rules! held {
             ($handle:expr, $acquire:ident $(, $token:ident)?) => {{
-                let guard = $handle.wait(wait).$acquire().await?;
+                let guard = $handle.max_wait(wait).$acquire().await?;
                 Held {
                     token: None$(.or(Some(guard.$token().get())))?,
                     release: Box::pin(async move {

@@ -42,7 +42,7 @@ async fn python_holds_and_rust_is_refused() {
     let mutex = mutex("refused-rust").await;
     assert!(python.ask::<bool>("lock acquire refused-rust 60000").await);
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
-    let waited = mutex.clone().wait(Duration::from_millis(300)).lock().await;
+    let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     python.tell("lock release refused-rust").await;
     mutex.try_lock().await.expect("a free lock").unlock().await.unwrap();

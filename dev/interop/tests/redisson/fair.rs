@@ -63,7 +63,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     java.tell("fair lock fair-2 60000").await;
 
     // One Rust waiter times out, one is dropped, and a Java waiter gives up.
-    let refused = keeper.fair_mutex("fair-2").wait(ms(300)).lock().await;
+    let refused = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     stage().queued("fair-2", 0).await;
     let dropped = keeper.fair_mutex("fair-2");
@@ -75,7 +75,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     stage().queued("fair-2", 0).await;
 
     // A waiter in the middle leaves, and the next one is still served in order.
-    let first = keeper.fair_mutex("fair-2").wait(Duration::from_secs(2));
+    let first = keeper.fair_mutex("fair-2").max_wait(Duration::from_secs(2));
     let first = tokio::spawn(async move { first.lock().await });
     stage().queued("fair-2", 1).await;
     let second = other.start("fair lock fair-2 60000");
@@ -131,7 +131,7 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
     let (java, behind) = (stage().thread("fair-4"), stage().thread("fair-4-behind"));
     let keeper = stage().keeper().await;
     java.tell("fair lock fair-4 60000").await;
-    let mutex = keeper.fair_mutex("fair-4").wait(Duration::from_secs(20));
+    let mutex = keeper.fair_mutex("fair-4").max_wait(Duration::from_secs(20));
     let head = tokio::spawn(async move { mutex.lock().await });
     stage().queued("fair-4", 1).await;
     let waiting = behind.start("fair lock fair-4 60000");

@@ -149,7 +149,11 @@ async fn a_killed_java_process_disturbs_nobody() {
     java.kill();
     stage().listening(&channel("latch-7"), 0).await;
     let ours = waiting(&keeper, "latch-7").await;
-    let refused = keeper.latch("latch-7").limit(Duration::from_millis(100)).wait().await;
+    let refused = keeper
+        .latch("latch-7")
+        .max_wait(Duration::from_millis(100))
+        .wait()
+        .await;
     assert!(refused.is_err(), "{refused:?}: the count is still one");
     assert_eq!(keeper.latch("latch-7").count_down().await.unwrap(), 0);
     assert_eq!(soon("the end", ours).await.unwrap(), LatchEnd::Open);

@@ -66,7 +66,7 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
     stage().listening(&key("redisson_lock__channel", names[0]), 1).await;
     java.tell(format!("multi unlock {one}")).await;
     let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
-    let tokens: Vec<_> = guard.tokens().map(|(_, token)| token.get()).collect();
+    let tokens: Vec<_> = guard.tokens().map(|(_, token)| token.unwrap().get()).collect();
     assert!(tokens.iter().all(|token| *token > 0), "{tokens:?}");
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
@@ -220,7 +220,12 @@ async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
         java.ask::<bool>(format!("multi isHeldByCurrentThread {theirs}")).await;
         for _ in 0..ROUNDS {
             if caller % 2 == 0 {
-                ours.run(|_| work()).await.unwrap();
+                ours.run(async |_| {
+                    work().await;
+                    Ok::<_, Error>(())
+                })
+                .await
+                .unwrap();
             } else {
                 let locking = java.start(format!("multi lock {theirs}"));
                 locking.value::<String>().await;

@@ -249,7 +249,7 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
     dead.kill().unwrap();
     // The live reader holds for two of the dead reader's leases. After its release a writer enters soon. Old Redisson
     // versions keep the dead reader for one more watchdog timeout of three seconds.
-    let refused = handle(&keeper, "rwlock-9").wait(seconds(4)).write().await;
+    let refused = handle(&keeper, "rwlock-9").max_wait(seconds(4)).write().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     live.thread("live").tell("read unlock rwlock-9").await;
     let writer = handle(&keeper, "rwlock-9");

@@ -25,7 +25,7 @@ async fn numbers_agree() {
     assert!(matches!(semaphore.try_acquire(2).await, Err(Error::Busy { .. })));
     assert!(!java.ask::<bool>("semaphore tryAcquire semaphore-1 2").await);
     assert!(!java.ask::<bool>("semaphore tryAcquire semaphore-1 2 300").await);
-    let waited = semaphore.clone().wait(ms(300)).acquire(2).await;
+    let waited = semaphore.clone().max_wait(ms(300)).acquire(2).await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
 
     // Permits have no owner, so either side may release them.

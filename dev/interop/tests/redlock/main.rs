@@ -82,7 +82,7 @@ async fn each_holds_and_the_other_is_refused() {
         matches!(refused, Err(Error::Busy { time_left: Some(_), .. })),
         "{refused:?}"
     );
-    let waited = mutex.clone().wait(Duration::from_millis(300)).lock().await;
+    let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     let value: String = peer.ask("lock value a").await;
     let found = stage.keeper().await.inspect("a").await.unwrap();
@@ -187,7 +187,7 @@ async fn all_take_turns_and_lose_no_update() {
         }
     };
     let ours = async || {
-        let mutex = stage.mutex("a").await.wait(LONG);
+        let mutex = stage.mutex("a").await.max_wait(LONG);
         for _ in 0..TURNS {
             let guard = mutex.lock().await.unwrap();
             step(&counter).await;

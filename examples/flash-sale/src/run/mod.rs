@@ -127,7 +127,10 @@ impl Runs {
             // A run that has finished keeps its result, even if the release finds the lock lost.
             let mut ran = None;
             let _ = guard
-                .run(|hold| async { ran = Some(inner.conduct(&order, stop, hold).await) })
+                .run(|hold| async {
+                    ran = Some(inner.conduct(&order, stop, hold).await);
+                    Ok::<_, lockkeeper::Error>(())
+                })
                 .await;
             let state = match ran {
                 Some(Ok(state)) => (state, None),

@@ -12,7 +12,7 @@ use std::time::Duration;
 const IDLE_MARGIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn sell(purchase: Purchase, mutex: Mutex) -> Result<Outcome, SaleError> {
-    let mutex = mutex.lease(purchase.lease()).wait(purchase.wait());
+    let mutex = mutex.lease(purchase.lease()).max_wait(purchase.wait());
     let sale = mutex.carry(|hold| async move {
         let token = hold.token();
         purchase.place.served(token.get());

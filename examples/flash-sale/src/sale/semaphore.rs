@@ -10,7 +10,10 @@ use lockkeeper::Semaphore;
 const PERMITS: u32 = 8;
 
 pub(super) async fn sell(purchase: Purchase, semaphore: Semaphore) -> Result<Outcome, SaleError> {
-    let semaphore = semaphore.permits(PERMITS).lease(purchase.lease()).wait(purchase.wait());
+    let semaphore = semaphore
+        .permits(PERMITS)
+        .lease(purchase.lease())
+        .max_wait(purchase.wait());
     let sale = semaphore.carry(|_| async move {
         purchase.place.served(0);
         purchase.with_timeout(buy(&purchase)).await

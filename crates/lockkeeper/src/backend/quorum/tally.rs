@@ -60,7 +60,7 @@ impl<'a> NodeTally<'a> {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());
                 NodeOutcome::WrongKind(*found)
             }
-            Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{}: {detail}", fault.as_str())),
+            Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },

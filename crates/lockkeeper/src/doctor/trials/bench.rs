@@ -153,7 +153,7 @@ impl Shortfall {
 impl From<Error> for Shortfall {
     fn from(error: Error) -> Self {
         match error {
-            Error::Unsupported { because, .. } => Self::new(Verdict::Unsupported, because),
+            Error::Unsupported { detail, .. } => Self::new(Verdict::Unsupported, detail),
             error if is_refused(&error, |refusal, _| refusal == Refusal::Permission) => {
                 Self::of(Verdict::Forbidden, "", &error)
             }

@@ -68,7 +68,7 @@ macro_rules! acquiring {
     ($object:ident $(($layout:expr))?, $method:ident) => {
         |call| Box::pin(async move {
             let handle = call.keeper.$object(call.name)$(.layout($layout))?;
-            releasing!(handle.wait(call.wait).$method().await?)
+            releasing!(handle.max_wait(call.wait).$method().await?)
         })
     };
 }
@@ -164,15 +164,18 @@ fn timed(longest: Duration, detail: String) -> TrialResult {
 
 fn job_lock(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let run = call.keeper.job_lock(call.name).wait(call.wait).try_start().await?;
-        let name = call.name.to_owned();
-        releasing!(run.started().ok_or(Error::Busy { name, time_left: None })?)
+        let run = call.keeper.job_lock(call.name).max_wait(call.wait).try_start().await?;
+        let crate::JobRun::Started(guard) = run else {
+            let name = call.name.to_owned();
+            return Err(Error::Busy { name, time_left: None });
+        };
+        releasing!(guard)
     })
 }
 
 fn rwlock(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let lock = call.keeper.rwlock(call.name).wait(call.wait);
+        let lock = call.keeper.rwlock(call.name).max_wait(call.wait);
         if call.is_first {
             releasing!(lock.read().await?)
         } else {
@@ -183,7 +186,7 @@ fn rwlock(call: Competitor<'_>) -> Acquiring<'_> {
 
 fn semaphore(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let semaphore = call.keeper.semaphore(call.name).wait(call.wait);
+        let semaphore = call.keeper.semaphore(call.name).max_wait(call.wait);
         if call.is_first {
             semaphore.try_set_permits_for(1, PERMITS_TTL).await?;
         }
@@ -193,7 +196,7 @@ fn semaphore(call: Competitor<'_>) -> Acquiring<'_> {
 
 fn counting_semaphore(call: Competitor<'_>) -> Acquiring<'_> {
     Box::pin(async move {
-        let semaphore = call.keeper.counting_semaphore(call.name).wait(call.wait);
+        let semaphore = call.keeper.counting_semaphore(call.name).max_wait(call.wait);
         if call.is_first {
             semaphore.try_set_permits_for(1, PERMITS_TTL).await?;
         }
@@ -209,7 +212,7 @@ fn latch(call: Competitor<'_>) -> Acquiring<'_> {
         if call.is_first {
             latch.try_set_count(1).await?;
         } else {
-            let _ = latch.clone().limit(call.wait).wait().await?;
+            let _ = latch.clone().max_wait(call.wait).wait().await?;
         }
         Ok(async move { latch.count_down().await.map(drop) }.boxed())
     })
@@ -219,7 +222,7 @@ async fn barrier(bench: &Bench<'_>) -> TrialResult {
     let started = Instant::now();
     let [first, second] = [&bench.first, &bench.second].map(|keeper| {
         let barrier = keeper.barrier(bench.plan.name(BARRIER), 2);
-        barrier.limit(bench.plan.call_limit())
+        barrier.max_wait(bench.plan.call_limit())
     });
     try_join(first.wait(), second.wait()).await?;
     let took = started.elapsed();

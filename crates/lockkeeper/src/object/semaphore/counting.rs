@@ -76,7 +76,7 @@ impl Keeper {
 
 impl CountingSemaphore {
     /// Sets the time limit for acquiring. By default there is none. Zero means exactly one attempt.
-    pub const fn wait(mut self, wait: Duration) -> Self {
+    pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
     }
@@ -92,7 +92,7 @@ impl CountingSemaphore {
     /// Acquiring zero permits succeeds immediately.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). A request that may have
     ///   taken the permits also ends the call after 30 seconds without a reply, because the server forgets it soon after.

@@ -115,7 +115,7 @@ impl Semaphore {
     /// Acquires one permit, waiting until it is available.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
@@ -333,7 +333,7 @@ impl Semaphore {
 #[must_use = "the permit is released at once if it is unused"]
 pub struct SemaphorePermit(pub(crate) Arc<GuardInner>);
 
-hold_methods!(SemaphorePermit);
+hold_methods!(shared SemaphorePermit);
 
 impl SemaphorePermit {
     /// The number of permits that this guard holds.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::{Action, Outcome};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::object::options::QueueRef;
 
 /// The maximum number of permits. Redisson counts them in a signed 32-bit integer.
@@ -65,5 +65,5 @@ pub(super) fn at_most(permits: u32, max: u32) -> Result<u64, Error> {
 }
 
 pub(super) fn invalid(detail: impl Into<String>) -> Error {
-    Error::invalid("semaphore argument", detail)
+    Error::invalid(InvalidInput::Permits, detail)
 }

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 
 use super::TimeLimit;
 use super::member::{KeptMember, SetMember};
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 use crate::service::attempt::Budget;
 use crate::service::wait_queue::GuardInner;
 
@@ -197,7 +197,7 @@ impl PartialSet<'_> {
         if self.kept.iter().flatten().any(is_holder) {
             let name = &self.members[busy].queue.target.name;
             let detail = format!("two keepers lead to the same lock \"{name}\"; add it to a multi lock only once");
-            return Err(Error::invalid("name", detail));
+            return Err(Error::invalid(InvalidInput::Name, detail));
         }
         Ok(holders)
     }

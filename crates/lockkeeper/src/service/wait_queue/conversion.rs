@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::engine::{Acquire, Cause, Lane, StepError};
-use crate::error::{Effect, Error, LossReason};
+use crate::error::{Effect, Error, InvalidInput, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
 use crate::service::outage::{FailureStreak, Patience};
@@ -88,7 +88,7 @@ impl GuardInner {
         if self.hold.is_converting.load(Ordering::Acquire) {
             let name = &self.queue.target.name;
             let detail = format!("cannot re-enter \"{name}\" during its upgrade; wait for try_upgrade to return");
-            return Err(Error::invalid("call", detail));
+            return Err(Error::invalid(InvalidInput::Call, detail));
         }
         Ok(())
     }
@@ -96,7 +96,7 @@ impl GuardInner {
     fn shared_error(&self) -> Error {
         let name = &self.queue.target.name;
         let detail = format!("cannot upgrade or downgrade \"{name}\": other guards share the hold; release them first");
-        Error::invalid("call", detail)
+        Error::invalid(InvalidInput::Call, detail)
     }
 }
 

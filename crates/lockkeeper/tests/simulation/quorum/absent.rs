@@ -80,7 +80,7 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
 #[test(paused, model = QUORUMS)]
 async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
     let bed = nodes.bed();
-    let mutex = bed.client().mutex("a").wait(ms(10));
+    let mutex = bed.client().mutex("a").max_wait(ms(10));
     bed.network.on(Matcher::any()).delay_replies(ms(100));
     let (ended, took) = timed(mutex.lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");

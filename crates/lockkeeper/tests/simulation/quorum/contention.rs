@@ -20,7 +20,7 @@ async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
     shuffle_requests(&bed);
     let tokens = tokio::sync::Mutex::new(Vec::new());
     let contenders = [(); 8].map(async |()| {
-        let mutex = bed.client().mutex("a").wait(secs(10));
+        let mutex = bed.client().mutex("a").max_wait(secs(10));
         for _ in 0..8 {
             let guard = mutex.lock().await.unwrap();
             let mut tokens = tokens.try_lock().expect("two holders at once");
@@ -70,7 +70,7 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
     bed.node(0).remove("a");
     let waiters = [(); 4].map(|()| bed.client());
     let waits = waiters.iter().map(async |waiter| {
-        let (ended, took) = timed(waiter.mutex("a").wait(secs(2)).lock()).await;
+        let (ended, took) = timed(waiter.mutex("a").max_wait(secs(2)).lock()).await;
         assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
         assert_eq!(took, secs(2));
         waiter.link.count(&acquires("a").on_node(0))

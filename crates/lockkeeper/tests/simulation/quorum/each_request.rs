@@ -35,7 +35,7 @@ struct Plan {
 }
 
 async fn take_a_turn(bed: &Bed, client: &Client, last: &Mutex<Option<Token>>, plan: Plan) {
-    let mutex = client.mutex("a").lease(Lease::fixed(LEASE)).wait(secs(20));
+    let mutex = client.mutex("a").lease(Lease::fixed(LEASE)).max_wait(secs(20));
     let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{plan:?}: {error}"));
     let mut last = last.try_lock().unwrap_or_else(|_| panic!("two holders: {plan:?}"));
     assert!(last.replace(guard.token()) < Some(guard.token()), "{plan:?}");

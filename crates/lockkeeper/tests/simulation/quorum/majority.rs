@@ -2,17 +2,12 @@
 
 use std::time::Duration;
 
-use lockkeeper::simulation::Matcher;
+use lockkeeper::simulation::{Matcher, busy};
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Refusal, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::{FIVE, Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, outcomes};
 use crate::fixture::{ROUND_TRIP, acquires, locking, ms, releases, secs, timed};
-
-fn busy(time_left: Option<Duration>) -> Error {
-    let name = "a".to_owned();
-    Error::Busy { name, time_left }
-}
 
 #[test(paused, model = QUORUMS)]
 async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
@@ -23,7 +18,7 @@ async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
     assert_eq!(took, TWO_ROUNDS);
     assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
     let refused = second.mutex("a").try_lock().await.unwrap_err();
-    assert_eq!(refused, busy(Some(secs(30) - TWO_ROUNDS)));
+    assert_eq!(refused, busy("a", Some(secs(30) - TWO_ROUNDS)));
     assert_eq!(timed(guard.unlock()).await, (Ok(Unlocked::Freed), ROUND_TRIP));
     bed.nothing_left().await;
     assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
@@ -58,10 +53,10 @@ async fn a_refused_attempt_leaves_nothing_behind(nodes: Nodes) {
     for node in nodes.majority() {
         bed.node(node).occupy("a", bed.layout, None);
     }
-    assert_eq!(mutex.try_lock().await.unwrap_err(), busy(None));
+    assert_eq!(mutex.try_lock().await.unwrap_err(), busy("a", None));
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.count("a"), nodes.majority().len());
-    let (refused, took) = timed(mutex.clone().wait(ms(100)).lock()).await;
+    let (refused, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert_eq!(took, ms(100));
     sleep(TWO_ROUNDS).await;
@@ -82,7 +77,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
             bed.node((first + step) % nodes.0)
                 .occupy(&name, bed.layout, Some(secs(60)));
         }
-        let mutex = client.mutex(&name).lease(Lease::fixed(secs(5))).wait(ms(500));
+        let mutex = client.mutex(&name).lease(Lease::fixed(secs(5))).max_wait(ms(500));
         let (guard, took) = timed(mutex.lock()).await;
         assert_eq!(took, TWO_ROUNDS);
         assert_eq!(guard.unwrap().unlock().await, Ok(Unlocked::Freed));
@@ -99,7 +94,7 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(nodes: 
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expiry = secs(if nodes.0 == 3 { 40 } else { 20 });
     let refused = bed.client().mutex("a").try_lock().await.unwrap_err();
-    assert_eq!(refused, busy(Some(expiry - ROUND_TRIP / 2)));
+    assert_eq!(refused, busy("a", Some(expiry - ROUND_TRIP / 2)));
 }
 
 /// Held, majority down, all down. From leandromoreira/redlock-rb#108.
@@ -108,7 +103,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let bed = nodes.bed();
     let client = bed.client_from(Keeper::builder().unreachable_after(ms(600)));
     let _held = bed.client().mutex("held").lock().await.unwrap();
-    let busy = client.mutex("held").wait(ms(200)).lock().await.unwrap_err();
+    let busy = client.mutex("held").max_wait(ms(200)).lock().await.unwrap_err();
     assert!(busy.is_contention() && !busy.is_unreachable(), "{busy:?}");
 
     let lease = Lease::fixed(secs(6));
@@ -129,7 +124,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
             down.eq(nodes.all().map(|node| nodes.majority().contains(&node))),
             "{error:?}"
         );
-        let (ended, took) = timed(client.mutex(name).wait(ms(900)).lock()).await;
+        let (ended, took) = timed(client.mutex(name).max_wait(ms(900)).lock()).await;
         assert_outage(&ended.unwrap_err());
         assert_eq!(took, ms(900));
     }
@@ -257,7 +252,7 @@ async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
 async fn a_wait_of_zero_is_one_full_attempt(nodes: Nodes) {
     let bed = nodes.bed();
     bed.network.on(acquires("a")).delay_requests(secs(1));
-    let (guard, took) = timed(bed.client().mutex("a").wait(Duration::ZERO).lock()).await;
+    let (guard, took) = timed(bed.client().mutex("a").max_wait(Duration::ZERO).lock()).await;
     assert_eq!((guard.unwrap().state(), took), (HoldState::Held, secs(1) + TWO_ROUNDS));
 }
 

@@ -61,7 +61,7 @@ async fn an_attempt_that_fails_at_once_leaves_no_record(wait: Duration) {
     (0..2).for_each(|node| bed.node(node).restart());
     let client = wary(&bed, ms(1)).await;
     let releasing = client.link.on(releases("a")).hold_requests();
-    let said = outcomes(&timed(client.mutex("a").wait(wait).lock()).await.0.unwrap_err());
+    let said = outcomes(&timed(client.mutex("a").max_wait(wait).lock()).await.0.unwrap_err());
     use NodeOutcome::{Pending, Restarted};
     assert!(
         matches!(&*said, [Restarted { .. }, Restarted { .. }, Pending]),
@@ -126,9 +126,13 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     assert!(error.is_retryable());
     // The uptime counts from the reply that reported it.
     let counts_in = secs(3) + ROUND_TRIP - started.elapsed();
-    assert_eq!(outcomes(&error)[..2], vec![NodeOutcome::Restarted { counts_in }; 2]);
+    assert!(
+        outcomes(&error)[..2]
+            .iter()
+            .all(|node| quarantine(node) == Some(counts_in))
+    );
     // A waiter gets the lock once the nodes may vote. It pauses for at most half a second.
-    let _guard = mutex.wait(secs(10)).lock().await.unwrap();
+    let _guard = mutex.max_wait(secs(10)).lock().await.unwrap();
     assert!(
         started.elapsed() <= ms(3_500) + ROUND_TRIP * 3,
         "{:?}",
@@ -139,7 +143,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     // A longer lease means a longer quarantine.
     let error = client.mutex("b").lease(Lease::fixed(secs(60))).try_lock().await;
     let counts_in = secs(60) + ROUND_TRIP - started.elapsed();
-    assert_eq!(outcomes(&error.unwrap_err())[0], NodeOutcome::Restarted { counts_in });
+    assert_eq!(quarantine(&outcomes(&error.unwrap_err())[0]), Some(counts_in));
 }
 
 /// A server reports whole seconds, so its first second may have been a moment.
@@ -175,9 +179,16 @@ async fn closing_does_not_wait_for_nodes_that_do_not_count(wait: Duration) {
     let bed = THREE.bed();
     THREE.all().for_each(|node| bed.node(node).restart());
     let client = wary(&bed, secs(600)).await;
-    let error = client.mutex("a").wait(wait).lock().await.unwrap_err();
+    let error = client.mutex("a").max_wait(wait).lock().await.unwrap_err();
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
     let (report, took) = timed(client.close()).await;
     // `close` looks every 5 ms whether the queue has settled.
     assert!(!report.timed_out && took <= ms(5), "{took:?}: {report:?}");
+}
+
+fn quarantine(node: &NodeOutcome) -> Option<Duration> {
+    match node {
+        NodeOutcome::Restarted { counts_in, .. } => Some(*counts_in),
+        _ => None,
+    }
 }

@@ -17,7 +17,7 @@ async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> 
     let site = Site::on(flavour);
     let process = site.process_for(secs(600)).await;
     let (began, mutex) = (Instant::now(), process.mutex("last"));
-    let mutex = wait.into_iter().fold(mutex, lockkeeper::Mutex::wait);
+    let mutex = wait.into_iter().fold(mutex, lockkeeper::Mutex::max_wait);
     let held_back = process.link.on(commits("last")).hold_requests();
     let others = async {
         for second in progress {

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::site::Process;
 use super::*;
-use crate::fixture::{ROUND_TRIP, locking, ms, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, Started, locking, ms, secs, spawn, timed};
 
 /// A process that has sent nothing.
 fn fresh(site: &Site) -> Process {
@@ -96,7 +96,7 @@ async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Fl
     let _held = holder.multi_mutex(["a", "b"]).lock().await.unwrap();
     locker.latch("latch").try_set_count(1).await.unwrap();
     let (job, any, latch) = (
-        runner.job_lock("a").wait(secs(900)),
+        runner.job_lock("a").max_wait(secs(900)),
         searcher.any_mutex(["a", "b"]),
         latched.latch("latch"),
     );

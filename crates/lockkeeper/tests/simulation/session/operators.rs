@@ -7,7 +7,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, timed};
+use crate::fixture::{ROUND_TRIP, Started, ms, secs, timed};
 
 /// No renewal is due during a test.
 const LONG: Duration = secs(3_600);
@@ -27,8 +27,8 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
     // Each hold has its watch then.
     sleep(secs(2)).await;
     for (name, hold) in [
-        ("renewed", renewed.handle()),
-        ("fixed", fixed.handle()),
+        ("renewed", renewed.handle().into()),
+        ("fixed", fixed.handle().into()),
         ("m2", multi.handle()),
         ("read", reader.handle()),
         ("permit", permit.handle()),

@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, locking, ms, secs, soon, timed, until};
+use crate::fixture::{ROUND_TRIP, locking, ms, secs, soon, succeeding, timed, until};
 
 /// The server gets each heartbeat of the first session, so it keeps that for longer than the keeper relies on it.
 #[test(paused, model = Flavour::ALL)]
@@ -29,7 +29,7 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
     // ZooKeeper's event does not say that no entry is left ahead, so the waiter reads.
     let reads = u32::from(flavour == ZooKeeper);
     assert_eq!(granted - old_session_ends, ms(1) + ROUND_TRIP * reads);
-    let late = holder.mutex("a").wait(secs(7)).lock().await;
+    let late = holder.mutex("a").max_wait(secs(7)).lock().await;
     assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
     assert_eq!(guard.state(), HoldState::Held);
 }
@@ -46,7 +46,7 @@ async fn an_unlock_during_an_outage_reports_no_loss(flavour: Flavour) {
             sleep(outage).await;
             site.model.restart();
         };
-        let (outcome, ()) = tokio::join!(guard.run(async |_| ()), end_of_outage);
+        let (outcome, ()) = tokio::join!(guard.run(|_| succeeding(async {})), end_of_outage);
         assert_eq!((outcome, site.roles("a").len()), (Ok(()), 0), "{outage:?}");
     }
 }
@@ -74,7 +74,7 @@ async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
     // No heartbeat falls into the wait.
     let (holder, other) = (site.process().await, site.process_for(secs(300)).await);
     let _held = holder.mutex("a").lock().await.unwrap();
-    let mutex = other.mutex("a").wait(secs(14));
+    let mutex = other.mutex("a").max_wait(secs(14));
     let ((result, took), ()) = tokio::join!(timed(mutex.lock()), async {
         sleep(ms(300)).await;
         other.link.partition();

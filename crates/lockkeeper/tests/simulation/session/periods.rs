@@ -7,7 +7,7 @@ use lockkeeper::{HoldState, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, spawn, until};
+use crate::fixture::{ROUND_TRIP, Started, ms, secs, spawn, until};
 
 const HOUR: Duration = secs(3_600);
 
@@ -81,7 +81,7 @@ async fn a_lost_reply_to_storing_the_period_still_starts_the_run(flavour: Flavou
     let site = Site::on(flavour);
     let runner = site.process().await;
     runner.link.on(periods()).swallow_reply_then_reset();
-    let run = runner.job_lock("a").at_least(HOUR).wait(secs(60)).try_start().await;
+    let run = runner.job_lock("a").at_least(HOUR).max_wait(secs(60)).try_start().await;
     let run = run.unwrap().started().expect("no other run");
     assert_eq!(
         (runner.link.count(&commits("a")), runner.link.count(&periods())),
@@ -107,8 +107,8 @@ async fn a_waiter_that_queued_before_the_run_respects_its_period(flavour: Flavou
     let site = Site::on(flavour);
     let (runner, other) = (site.process().await, site.process().await);
     let held = other.fair_mutex("a").lock().await.unwrap();
-    let job = runner.job_lock("a").at_least(secs(2)).wait(secs(60));
-    let run = spawn(async move { job.run(async |_| Instant::now()).await.map(lockkeeper::JobRun::started) });
+    let job = runner.job_lock("a").at_least(secs(2)).max_wait(secs(60));
+    let run = spawn(async move { job.run(async |_| Ok::<_, lockkeeper::Error>(Instant::now())).await });
     until("the job's entry", || site.roles("a") == ["mutex", "job"]).await;
     let waiter = site.enqueue(&other, "a").await;
     assert_eq!(held.unlock().await, Ok(Unlocked::Freed));

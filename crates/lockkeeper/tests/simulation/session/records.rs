@@ -94,7 +94,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flav
     let site = Site::on(flavour);
     let keeper = site.process().await;
     let (barrier, requests) = (keeper.barrier("b", 2), keeper.link.on(Matcher::any()).hold_requests());
-    assert!(barrier.clone().limit(ms(200)).wait().await.is_err());
+    assert!(barrier.clone().max_wait(ms(200)).wait().await.is_err());
     assert_eq!(site.model.record("b"), None);
     requests.release();
     sleep(ms(20)).await;
@@ -164,7 +164,7 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavou
     let site = Site::on(flavour);
     let (dying, keeper) = (site.process_for(secs(3)).await, site.process().await);
     let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
-    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3).limit(secs(60)));
+    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3).max_wait(secs(60)));
     let mut wait = Box::pin(barrier.wait());
     assert!(poll_immediate(&mut wait).await.is_none());
     sleep(ms(20)).await;

@@ -4,7 +4,6 @@
 //! either open or break.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -100,15 +99,15 @@ impl Gathering {
         let call = self.world.call("waiting", async |keeper| {
             let mut barrier = keeper.barrier(&self.name, self.parties).lease(LEASE);
             if let Some(limit) = gives_up_after.filter(|_| !is_cancelled) {
-                barrier = barrier.limit(limit);
+                barrier = barrier.max_wait(limit);
             }
             let action = async || {
                 sleep(ms(fastrand::u64(..5))).await;
                 self.finished_actions.set(self.finished_actions.get() + 1);
-                Ok::<(), Infallible>(())
+                Ok::<(), Error>(())
             };
             let result = match self.has_action {
-                true => barrier.wait_with(action).await.map(|Ok(round)| round),
+                true => barrier.wait_with(action).await,
                 false => barrier.wait().await,
             };
             match result {

@@ -55,14 +55,14 @@ struct Holding {
     link: Link,
     names: Vec<HeldName>,
     /// The permits of a counting semaphore have no handle, and are never lost.
-    handle: Option<HoldHandle>,
+    handle: Option<HoldHandle<()>>,
     /// Whether a fault has voided the promise of exclusion.
     is_excused: bool,
 }
 
 impl Holding {
     fn is_valid(&self) -> bool {
-        let is_lost = |handle: &HoldHandle| matches!(handle.state(), HoldState::Lost(_));
+        let is_lost = |handle: &HoldHandle<()>| matches!(handle.state(), HoldState::Lost(_));
         !self.link.is_crashed() && !self.handle.as_ref().is_some_and(is_lost)
     }
 }
@@ -97,7 +97,7 @@ impl Checker {
         &self,
         link: &Link,
         names: Vec<HeldName>,
-        handle: Option<HoldHandle>,
+        handle: Option<HoldHandle<()>>,
     ) -> Result<Reliance<'_>, Finding> {
         let mut state = self.0.borrow_mut();
         let holding = Holding {

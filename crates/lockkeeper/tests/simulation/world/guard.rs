@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use lockkeeper::{
-    CountingSemaphore, Error, HoldHandle, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
+    CountingSemaphore, Error, HoldHandle, JobGuard, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
     RwLockReadGuard, RwLockWriteGuard, SemaphorePermit,
 };
 
 use super::checker::{HeldName, Share};
 use super::scenario::{LEASE, NEVER, Object, PERMITS, Store, ms, one_of};
 use super::turn::{Turn, Wait};
+use crate::fixture::Started;
 
 /// The names in use. An object with one name has the first.
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -21,6 +22,7 @@ const POLLING: Polling = Polling::every(ms(2)).growing(2.0, ms(128));
 #[derive(Debug)]
 pub(crate) enum Guard {
     Mutex(MutexGuard),
+    Job(JobGuard),
     Read(RwLockReadGuard),
     Write(RwLockWriteGuard),
     Permits(SemaphorePermit),
@@ -33,7 +35,7 @@ macro_rules! call {
     ($handle:expr, $turn:expr, $waits:ident, $tries:ident $(, $argument:expr)?) => {
         match $turn.wait {
             Wait::Try => $handle.$tries($($argument)?).await,
-            Wait::Within(limit) => $handle.wait(limit).$waits($($argument)?).await,
+            Wait::Within(limit) => $handle.max_wait(limit).$waits($($argument)?).await,
             _ => $handle.$waits($($argument)?).await,
         }
     };
@@ -54,6 +56,7 @@ macro_rules! with_each {
     ($guard:expr, $leased:ident => $action:expr, $counted:pat => $otherwise:expr) => {
         match $guard {
             Guard::Mutex($leased) => $action,
+            Guard::Job($leased) => $action,
             Guard::Read($leased) => $action,
             Guard::Write($leased) => $action,
             Guard::Permits($leased) => $action,
@@ -140,22 +143,21 @@ impl Guard {
                     .at_least(JOB_PERIOD);
                 let job = match turn.wait {
                     Wait::Try => job,
-                    Wait::Within(limit) => job.wait(limit),
-                    _ => job.wait(NEVER),
+                    Wait::Within(limit) => job.max_wait(limit),
+                    _ => job.max_wait(NEVER),
                 };
-                let (name, time_left) = (name.to_owned(), None);
                 job.try_start()
                     .await?
                     .started()
-                    .map(Self::Mutex)
-                    .ok_or(Error::Busy { name, time_left })
+                    .map(Self::Job)
+                    .ok_or_else(|| lockkeeper::simulation::busy(name, None))
             }
             Object::Latch | Object::Barrier => unreachable!("{object:?} cannot be held"),
         }
     }
 
-    pub(crate) fn handle(&self) -> Option<HoldHandle> {
-        with_each!(self, guard => Some(guard.handle()), Self::Counted(..) => None)
+    pub(crate) fn handle(&self) -> Option<HoldHandle<()>> {
+        with_each!(self, guard => Some(guard.handle().into()), Self::Counted(..) => None)
     }
 
     pub(crate) fn names(&self) -> Vec<HeldName> {
@@ -166,6 +168,7 @@ impl Guard {
         };
         match self {
             Self::Mutex(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
+            Self::Job(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
             Self::Write(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
             Self::Read(guard) => vec![held(guard.name(), Share::Read, 0)],
             Self::Permits(guard) => vec![held(
@@ -177,7 +180,7 @@ impl Guard {
             Self::Set(guard, shares) => {
                 let members = guard.tokens().zip(shares);
                 members
-                    .map(|((name, token), share)| held(name, *share, token.get()))
+                    .map(|((name, token), share)| held(name, *share, token.map_or(0, lockkeeper::Token::get)))
                     .collect()
             }
         }

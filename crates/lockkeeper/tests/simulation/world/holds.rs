@@ -99,7 +99,7 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
             (End::CancelledConvert(after), guard) => timeout(after, guard.convert())
                 .await
                 .map_or(Ok(()), |result| judge(result.map(drop))),
-            (End::Convert, Guard::Mutex(guard)) if abandons => judge(guard.abandon().await.map(drop)),
+            (End::Convert, Guard::Job(guard)) => judge(guard.abandon().await.map(drop)),
             (End::Convert, guard @ (Guard::Read(_) | Guard::Write(_))) => {
                 let token = world.checker.last_token(NAMES[0]);
                 let guard = match guard.convert().await {

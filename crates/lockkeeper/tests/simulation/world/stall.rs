@@ -15,7 +15,7 @@ fn a_stalled_caller_does_not_make_a_healthy_server_seem_unreachable() {
         let mutex = world.client(0).keeper.mutex("a");
         let mut stalled = pin!(mutex.lock());
         assert!(poll!(&mut stalled).is_pending());
-        let error = mutex.clone().wait(ms(700)).lock().await.unwrap_err();
+        let error = mutex.clone().max_wait(ms(700)).lock().await.unwrap_err();
         assert!(error.is_contention(), "{error:?}");
         Ok(())
     });

@@ -37,7 +37,7 @@ async fn participants_die_at_every_point() {
                         sleep(Duration::from_millis(turn % 5)).await;
                         Ok::<(), Error>(())
                     };
-                    barrier.wait_with(action).await.map(Result::unwrap)
+                    barrier.wait_with(action).await
                 };
                 // Every fourth participant leaves early.
                 let patience = if turn % 4 == 3 { turn % 23 } else { 12_000 };

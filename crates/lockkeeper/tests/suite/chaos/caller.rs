@@ -144,8 +144,8 @@ impl Caller {
 
         let (hold, mut records) = (&held.handle, Vec::new());
         for (name, attempt) in names.iter().zip(attempts) {
-            let token = hold.token_of(name).unwrap_or(hold.token()).get();
-            records.push(attempt.granted(format!("{work:?}"), (token != 0).then_some(token), Some(deadline(hold))));
+            let token = hold.token_of(name).map(lockkeeper::Token::get);
+            records.push(attempt.granted(format!("{work:?}"), token, Some(deadline(hold))));
         }
         self.shared.grants[self.job].fetch_add(1, Ordering::SeqCst);
         let seen = (names == [HOT]).then(|| self.registers()[1].read().unwrap());
@@ -162,7 +162,7 @@ impl Caller {
     }
 
     /// Keeps a hold for a while and records its deadlines. Returns `false` if it is lost.
-    async fn rely_on(&mut self, job: &Job, hold: &HoldHandle, records: &[RecordedHold]) -> bool {
+    async fn rely_on(&mut self, job: &Job, hold: &HoldHandle<()>, records: &[RecordedHold]) -> bool {
         let length = match job.long_hold {
             Some((one_in, length)) if self.random.u32(0..one_in) == 0 => length,
             _ => job.hold.mul_f64(self.random.f64()),
@@ -196,10 +196,13 @@ impl Caller {
     }
 
     /// Ends a read-modify-write on both registers, and records what went wrong.
-    fn write(&mut self, hold: &HoldHandle, value: i64) {
+    fn write(&mut self, hold: &HoldHandle<()>, value: i64) {
         let [fenced, blind] = self.registers();
         let is_harmed = !blind.write(value).unwrap();
-        let is_refused = fenced.write_guarded(hold.token().get(), value).unwrap().is_err();
+        let is_refused = fenced
+            .write_guarded(hold.token_of(HOT).unwrap().get(), value)
+            .unwrap()
+            .is_err();
         let line = match (is_lost(hold), is_harmed, is_refused) {
             (true, ..) => "late\n",
             (_, _, true) => "refused\n",
@@ -210,11 +213,11 @@ impl Caller {
     }
 }
 
-fn is_lost(hold: &HoldHandle) -> bool {
+fn is_lost(hold: &HoldHandle<()>) -> bool {
     matches!(hold.state(), HoldState::Lost(_))
 }
 
 /// Reads the clock first, so that the result is never too late.
-fn deadline(hold: &HoldHandle) -> u64 {
+fn deadline(hold: &HoldHandle<()>) -> u64 {
     boot_time_ns() + u64::try_from(hold.remaining().as_nanos()).unwrap()
 }

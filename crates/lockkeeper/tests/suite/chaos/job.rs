@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use lockkeeper::{Error, HoldHandle, Keeper, Layout, Lease, Mutex, Polling};
 use lockkeeper_testkit::history::Sharing;
 
-use crate::fixture::ms;
+use crate::fixture::{Started, ms};
 
 /// The name whose holders also write to the registers.
 pub(super) const HOT: &str = "hot";
@@ -67,7 +67,7 @@ pub(super) struct Job {
 
 /// A guard of any object.
 pub(super) struct Held {
-    pub(super) handle: HoldHandle,
+    pub(super) handle: HoldHandle<()>,
     /// Owns the guard, which is dropped with it unless it is awaited.
     pub(super) unlock: BoxFuture<'static, ()>,
 }
@@ -110,7 +110,7 @@ impl Job {
             ($handle:expr) => {{
                 let handle = $handle.lease(lease);
                 if let Some(wait) = self.wait {
-                    handle.wait(wait)
+                    handle.max_wait(wait)
                 } else {
                     handle
                 }
@@ -120,7 +120,7 @@ impl Job {
             ($guard:expr) => {{
                 let guard = $guard;
                 Held {
-                    handle: guard.handle(),
+                    handle: guard.handle().into(),
                     // A lost hold or an unreachable server is expected here, and shows in the history.
                     unlock: async move { drop(guard.unlock().await) }.boxed(),
                 }

@@ -13,7 +13,7 @@ use super::capability::Capability;
 use super::multi::{NAMES, is_free};
 use super::timing::{assert_just_expired, cancel, let_others_run, times_out};
 use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
 
@@ -91,7 +91,11 @@ async fn callers_start_at_different_names(stage: Stage) {
     let (keeper, mut chosen) = (stage.keeper().await, BTreeSet::new());
     for _ in 0..20 {
         let ids = keeper.any_mutex(numbered(100));
-        chosen.insert(ids.run(async |hold| hold.name().to_owned()).await.unwrap());
+        chosen.insert(
+            ids.run(async |hold| Ok::<_, Error>(hold.name().to_owned()))
+                .await
+                .unwrap(),
+        );
     }
     assert!(chosen.len() > 5, "{chosen:?}");
 }
@@ -101,7 +105,7 @@ async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
     let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
     let _held = hold_all(&other, &names[1..]).await;
     let ids = keeper.any_mutex(&names);
-    for ids in [ids.clone().wait(Duration::ZERO), ids] {
+    for ids in [ids.clone().max_wait(Duration::ZERO), ids] {
         let (before, started) = (keeper.round_trips(), Instant::now());
         let guard = soon("the free name", ids.lock()).await.unwrap();
         let (requests, took) = (keeper.round_trips() - before, started.elapsed());
@@ -225,7 +229,7 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
     let mut rivals = JoinSet::new();
     for rival in join_all((0..4).map(|_| stage.keeper())).await {
         let mutex = rival.mutex("id:0");
-        rivals.spawn(async move { while mutex.run(|_| sleep(ms(50))).await.is_ok() {} });
+        rivals.spawn(async move { while mutex.run(|_| succeeding(sleep(ms(50)))).await.is_ok() {} });
     }
     until("a queue", async || {
         other.inspect("id:0").await.unwrap().waiting.len() > 1
@@ -255,7 +259,7 @@ async fn a_call_that_fails_leaves_nothing(stage: Stage) {
 async fn a_wait_that_times_out_leaves_nothing(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let _held = other.multi_mutex(NAMES).lock().await.unwrap();
-    times_out(ms(200), keeper.any_mutex(NAMES).wait(ms(200)).lock()).await;
+    times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
     no_waiter_is_left(&other).await;
 }
 

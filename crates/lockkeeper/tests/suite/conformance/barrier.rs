@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Barrier, BarrierRound, Error, ObjectKind};
+use lockkeeper::{Barrier, BarrierRound, Error, InvalidInput, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -37,7 +37,7 @@ pub(super) async fn counts(stage: &Stage, name: &str) -> [i64; 3] {
 
 pub(super) fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
     match outcome {
-        Err(Error::BarrierBroken { name: reported }) => assert_eq!(reported, name),
+        Err(Error::BarrierBroken { name: reported, .. }) => assert_eq!(reported, name),
         other => panic!("{other:?}"),
     }
 }
@@ -62,7 +62,8 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
     let acting = spawn(async move {
         let action = async || {
             begun.send(()).unwrap();
-            ends.await
+            ends.await.unwrap();
+            Ok::<(), Error>(())
         };
         barrier.wait_with(action).await
     });
@@ -72,7 +73,7 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
     let_others_run(&stage.keeper().await).await;
     assert!(!waiting.is_finished());
     end.send(()).unwrap();
-    let acted = soon("the acting participant", acting).await.unwrap().unwrap().unwrap();
+    let acted = soon("the acting participant", acting).await.unwrap().unwrap();
     assert_eq!(soon("the other", waiting).await.unwrap().unwrap().round, acted.round);
     let next = soon("the next round", barriers[0].wait()).await.unwrap();
     assert!(next.round > acted.round);
@@ -198,7 +199,7 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
                         Ok::<(), Error>(())
                     })
                     .await;
-                (met.unwrap().unwrap(), acted.load(Ordering::SeqCst))
+                (met.unwrap(), acted.load(Ordering::SeqCst))
             });
         }
         let met = soon("all parties", parties.join_all()).await;
@@ -216,7 +217,7 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn an_attempt_during_the_action_changes_nothing(stage: Stage) {
     during_the_action(&stage, async |late| {
-        let attempt = late.clone().limit(Duration::ZERO);
+        let attempt = late.clone().max_wait(Duration::ZERO);
         times_out(Duration::ZERO, attempt.wait()).await;
         let twice = async || -> Result<(), Error> { panic!("a second action in one round") };
         times_out(Duration::ZERO, attempt.wait_with(twice)).await;
@@ -242,12 +243,12 @@ async fn a_zero_limit_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
-    let met = soon("the last", barriers[1].clone().limit(Duration::ZERO).wait())
+    let met = soon("the last", barriers[1].clone().max_wait(Duration::ZERO).wait())
         .await
         .unwrap();
     assert!(met.is_leader());
     soon("the first", waiting).await.unwrap().unwrap();
-    times_out(Duration::ZERO, barriers[1].clone().limit(Duration::ZERO).wait()).await;
+    times_out(Duration::ZERO, barriers[1].clone().max_wait(Duration::ZERO).wait()).await;
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
 
@@ -280,7 +281,9 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
         barrier.waiting().await.map(drop),
     ] {
         match refused {
-            Err(Error::WrongKind { name, wanted, found }) => {
+            Err(Error::WrongKind {
+                name, wanted, found, ..
+            }) => {
                 assert_eq!(
                     (&*name, wanted, found),
                     ("lock", ObjectKind::Barrier, stage.kind_of_mutex())
@@ -333,7 +336,10 @@ async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     );
     assert!(matches!(
         keeper.barrier("", 1).wait().await,
-        Err(Error::Invalid { what: "name", .. })
+        Err(Error::Invalid {
+            what: InvalidInput::Name,
+            ..
+        })
     ));
     let hasty = keeper.barrier("x", 1).lease(Duration::ZERO).wait().await;
     assert_invalid(hasty, "lease: 0ns is too short");

@@ -19,8 +19,9 @@ async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     let barriers = seen_by(&stage, 2, "fails", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
-    let failed = soon("the action", barriers[1].wait_with(async || Err("no paper"))).await;
-    assert_eq!(failed, Ok(Err("no paper")));
+    let failed = soon("the action", barriers[1].wait_with(async || Err("no paper".into()))).await;
+    let failed: Box<dyn std::error::Error + Send + Sync> = failed.unwrap_err();
+    assert_eq!(failed.to_string(), "no paper");
     is_broken(&soon("the other", waiting).await.unwrap(), "fails");
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
@@ -65,7 +66,10 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
     let limit = ms(150);
-    assert_eq!(times_out(limit, barriers[1].clone().limit(limit).wait()).await, "timed");
+    assert_eq!(
+        times_out(limit, barriers[1].clone().max_wait(limit).wait()).await,
+        "timed"
+    );
     is_broken(&soon("the other", waiting).await.unwrap(), "timed");
     is_broken(&soon("one that comes later", barriers[0].wait()).await, "timed");
 }
@@ -133,7 +137,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
     // Only a zero limit is sure to arrive before it leaves.
-    assert!(barriers[0].clone().limit(Duration::ZERO).wait().await.is_err());
+    assert!(barriers[0].clone().max_wait(Duration::ZERO).wait().await.is_err());
     until("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
         is_broken(&soon("a refusal", barriers[1].wait()).await, "broken");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{CountingSemaphore, Error, ObjectKind};
+use lockkeeper::{CountingSemaphore, Error, InvalidInput, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::sleep;
 
@@ -33,7 +33,10 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
     assert_invalid(semaphore.acquire(u32::MAX).await, "permits are too many");
     assert!(matches!(
         keeper.counting_semaphore("").acquire(1).await,
-        Err(Error::Invalid { what: "name", .. })
+        Err(Error::Invalid {
+            what: InvalidInput::Name,
+            ..
+        })
     ));
     assert_eq!(keeper.round_trips(), before, "nothing was sent");
     assert_eq!(available(&semaphore).await, 0);
@@ -137,16 +140,16 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     let here = first.counting_semaphore("timed");
     here.try_set_permits(2).await.unwrap();
     assert!(matches!(here.try_acquire(4).await, Err(Error::Busy { .. })));
-    let zero = here.clone().wait(Duration::ZERO).acquire(4).await;
+    let zero = here.clone().max_wait(Duration::ZERO).acquire(4).await;
     assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
     assert_eq!(
-        here.clone().wait(Duration::ZERO).acquire(2).await,
+        here.clone().max_wait(Duration::ZERO).acquire(2).await,
         Ok(()),
         "zero is one full attempt"
     );
     here.release(2).await.unwrap();
-    times_out(ms(200), here.clone().wait(ms(200)).acquire(4)).await;
-    let waiting = spawn(async move { second.counting_semaphore("timed").wait(SOON).acquire(4).await });
+    times_out(ms(200), here.clone().max_wait(ms(200)).acquire(4)).await;
+    let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire(4).await });
     here.release(1).await.unwrap();
     here.release(1).await.unwrap();
     assert_eq!(soon("a long wait", waiting).await.unwrap(), Ok(()));

@@ -72,8 +72,8 @@ async fn a_higher_total_wakes_the_waiters(stage: Stage) {
 async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
     let (one, other, wait) = (stage.keeper().await, stage.keeper().await, Duration::from_millis(200));
     let _held = one.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
-    let high = one.semaphore("disputed").permits(3).wait(wait);
-    let low = other.semaphore("disputed").permits(2).wait(wait);
+    let high = one.semaphore("disputed").permits(3).max_wait(wait);
+    let low = other.semaphore("disputed").permits(2).max_wait(wait);
     let before = one.round_trips();
     tokio::join!(times_out(wait, high.acquire_many(2)), times_out(wait, low.acquire()));
     assert!(one.round_trips() - before < 20);

@@ -11,7 +11,7 @@ use lockkeeper::{CountingSemaphore, Error, Keeper, Lease};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::{SOON, soon, spawn};
+use crate::fixture::{SOON, Started, soon, spawn};
 
 /// For each number of polls, the microseconds after which the other holder releases.
 const PAUSES: [u64; 9] = [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400];
@@ -133,7 +133,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         (
             "job_lock",
             call(move |keeper| async move {
-                let job_lock = keeper.job_lock("job_lock").lease(lease).wait(SOON);
+                let job_lock = keeper.job_lock("job_lock").lease(lease).max_wait(SOON);
                 job_lock.try_start().await.map(drop)
             }),
         ),
@@ -162,7 +162,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
             keeper.election("election").campaign().await.unwrap(),
             keeper
                 .job_lock("job_lock")
-                .wait(SOON)
+                .max_wait(SOON)
                 .try_start()
                 .await
                 .unwrap()

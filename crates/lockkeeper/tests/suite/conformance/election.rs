@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
@@ -36,7 +36,7 @@ async fn a_campaign_ends_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _leadership = first.election("jobs").campaign().await.unwrap();
     for keeper in [first, second] {
-        times_out(ms(50), keeper.election("jobs").wait(ms(50)).campaign()).await;
+        times_out(ms(50), keeper.election("jobs").max_wait(ms(50)).campaign()).await;
     }
 }
 
@@ -168,7 +168,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     }
     leadership.unlock().await.unwrap();
     // A cancelled campaign that had won would block this one for its 30 s lease.
-    let next = second.election("cancelled").wait(SOON).campaign().await.unwrap();
+    let next = second.election("cancelled").max_wait(SOON).campaign().await.unwrap();
     next.unlock().await.unwrap();
     assert_eq!(first.election("cancelled").leader().await, Ok(None));
 }
@@ -253,13 +253,25 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
     let election = keeper.election("texts").candidate("x".repeat(1025));
     let refused = election.campaign().await;
     assert!(
-        matches!(refused, Err(Error::Invalid { what: "candidate", .. })),
+        matches!(
+            refused,
+            Err(Error::Invalid {
+                what: InvalidInput::Candidate,
+                ..
+            })
+        ),
         "{refused:?}"
     );
     assert_eq!(election.leader().await, Ok(None));
     let refused = keeper.election("").observe().changed().await;
     assert!(
-        matches!(refused, Err(Error::Invalid { what: "name", .. })),
+        matches!(
+            refused,
+            Err(Error::Invalid {
+                what: InvalidInput::Name,
+                ..
+            })
+        ),
         "{refused:?}"
     );
 }

@@ -9,7 +9,7 @@ use lockkeeper_testkit::lanes::{self, Runtime};
 
 use super::capability::Capability;
 use super::{Stage, Stages};
-use crate::fixture::{SOON, spawn, until};
+use crate::fixture::{SOON, spawn, succeeding, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -40,7 +40,7 @@ fn program() {
                 KEEPER.set(keeper).unwrap();
                 _guard = mutex.lock().await.unwrap();
             }
-            "task" => drop(spawn(mutex.lock().await.unwrap().run(|_| pending::<()>()))),
+            "task" => drop(spawn(mutex.lock().await.unwrap().run(|_| succeeding(pending::<()>())))),
             "waiter" => drop(spawn(async move { mutex.lock().await })),
             "candidate" => {
                 let candidacy = keeper.election(&shape).stand().unwrap();

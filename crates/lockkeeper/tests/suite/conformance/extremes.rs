@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, KeeperBuilder};
+use lockkeeper::{Error, InvalidInput, Keeper, KeeperBuilder};
 
 use super::capability::Capability;
 use super::timing::times_out;
@@ -53,10 +53,10 @@ fn endless() -> KeeperBuilder {
 async fn a_short_wait_ends_behind_one_without_end(stage: Stage) {
     let fair = stage.keeper_from(endless()).await.fair_mutex("fair");
     let held = fair.lock().await.unwrap();
-    let next = fair.clone().wait(Duration::MAX);
+    let next = fair.clone().max_wait(Duration::MAX);
     let next = spawn(async move { next.lock().await });
     tokio::time::sleep(ms(50)).await;
-    times_out(ms(50), fair.wait(ms(50)).lock()).await;
+    times_out(ms(50), fair.max_wait(ms(50)).lock()).await;
     assert!(!next.is_finished());
     held.unlock().await.unwrap();
     drop(soon("the next", next).await.unwrap().unwrap());
@@ -68,14 +68,20 @@ async fn limits_without_end_are_long_ones(stage: Stage) {
     let holder = stage.keeper_from(endless()).await;
     let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
     let held = soon("the first", fair.lock()).await.unwrap();
-    let next = spawn(async move { fair.wait(Duration::MAX).lock().await.map(drop) });
+    let next = spawn(async move { fair.max_wait(Duration::MAX).lock().await.map(drop) });
     until("a queue entry", async || {
         holder.inspect("fair").await.unwrap().waiting.len() == 1
     })
     .await;
     let reported = held.extend(Duration::MAX).await;
     assert!(
-        matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+        matches!(
+            reported,
+            Err(Error::Invalid {
+                what: InvalidInput::Lease,
+                ..
+            })
+        ),
         "{reported:?}"
     );
     held.unlock().await.unwrap();
@@ -83,12 +89,24 @@ async fn limits_without_end_are_long_ones(stage: Stage) {
 
     let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
     assert!(
-        matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+        matches!(
+            reported,
+            Err(Error::Invalid {
+                what: InvalidInput::Lease,
+                ..
+            })
+        ),
         "{reported:?}"
     );
     let reported = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
     assert!(
-        matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+        matches!(
+            reported,
+            Err(Error::Invalid {
+                what: InvalidInput::Lease,
+                ..
+            })
+        ),
         "{reported:?}"
     );
     let slots = holder.semaphore("slots");
@@ -107,7 +125,7 @@ async fn limits_without_end_are_long_ones(stage: Stage) {
     assert!(latch.try_set_count(u32::MAX).await.unwrap());
     assert_eq!(latch.count_down().await.unwrap(), u64::from(u32::MAX) - 1);
     assert!(latch.remove().await.unwrap());
-    let waited = soon("a long wait", holder.latch("none").limit(Duration::MAX).wait()).await;
+    let waited = soon("a long wait", holder.latch("none").max_wait(Duration::MAX).wait()).await;
     assert!(waited.is_ok(), "{waited:?}");
     soon("the close", holder.close_within(Duration::MAX)).await;
 }

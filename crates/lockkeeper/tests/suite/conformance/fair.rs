@@ -106,7 +106,7 @@ async fn a_try_overtakes_nobody(stage: Stage) {
 async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("timed").lock().await.unwrap();
-    times_out(ms(200), second.fair_mutex("timed").wait(ms(200)).lock()).await;
+    times_out(ms(200), second.fair_mutex("timed").max_wait(ms(200)).lock()).await;
     queued(&first, "timed", 0).await;
     let behind = locking(&second, "timed");
     queued(&first, "timed", 1).await;
@@ -161,10 +161,10 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
 #[test(on = STAGES)]
 async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let mutex = second.fair_mutex("zero").wait(Duration::ZERO);
+    let mutex = second.fair_mutex("zero").max_wait(Duration::ZERO);
     let guard = mutex.lock().await.unwrap();
     assert!(matches!(
-        first.fair_mutex("zero").wait(Duration::ZERO).lock().await,
+        first.fair_mutex("zero").max_wait(Duration::ZERO).lock().await,
         Err(Error::Busy { .. })
     ));
     assert_eq!(first.inspect("zero").await.unwrap().waiting, []);
@@ -211,7 +211,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
         callers.spawn(async move {
             for _ in 0..20 {
                 let wait = Duration::from_millis(20 + 7 * caller as u64);
-                times_out(wait, mutex.clone().wait(wait).lock()).await;
+                times_out(wait, mutex.clone().max_wait(wait).lock()).await;
             }
         });
     }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, JobLock, JobRun, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, InvalidInput, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
 use super::timing::assert_just_expired;
 use super::{Stage, Stages};
-use crate::fixture::{HOUR, SOON, ms, soon, spawn, until};
+use crate::fixture::{HOUR, SOON, Started, ms, soon, spawn, succeeding, until};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS.needing(&[Capability::OtherObjects]);
 
@@ -20,7 +20,10 @@ fn job_lock(stage: &Stage, keeper: &Keeper, name: &str) -> JobLock {
 
 async fn is_none(what: &str, job_lock: &JobLock) {
     let started = soon(what, job_lock.try_start()).await.unwrap();
-    assert!(started.is_skipped(), "two holders, {what}: {started:?}");
+    assert!(
+        matches!(started, lockkeeper::JobRun::Skipped),
+        "two holders, {what}: {started:?}"
+    );
 }
 
 /// Waits until `name` has the cooldown of a run with a least time of an hour.
@@ -34,7 +37,7 @@ async fn cools_down(keeper: &Keeper, name: &str) {
 
 /// Waits until a run can start, and ends that run.
 async fn begin(job_lock: &JobLock) {
-    let patient = job_lock.clone().wait(SOON);
+    let patient = job_lock.clone().max_wait(SOON);
     let started = soon("the next run", patient.try_start()).await.unwrap();
     let run = started.started().expect("the cooldown expires");
     assert_eq!(run.unlock().await, Ok(Unlocked::Freed));
@@ -108,10 +111,10 @@ async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
     for least in [Duration::ZERO, Duration::from_millis(20)] {
         let job = job_lock(&stage, &first, "long").at_least(least);
         let ran = job
-            .run(|_| tokio::time::sleep(Duration::from_millis(60)))
+            .run(|_| succeeding(tokio::time::sleep(Duration::from_millis(60))))
             .await
             .unwrap();
-        assert_eq!(ran, JobRun::Started(()), "nobody else is here");
+        assert_eq!(ran, Some(()), "nobody else is here");
         let guard = stage.mutex(&second, "long").try_lock().await.unwrap();
         guard.unlock().await.unwrap();
     }
@@ -124,7 +127,7 @@ async fn one_of_many_begins(stage: Stage) {
         let name = format!("round {round}");
         let tries = (0..12).map(|number| {
             let job = job_lock(&stage, &keepers[number % 3], &name).at_least(HOUR);
-            spawn(async move { job.run(|hold| async move { hold.token() }).await.map(JobRun::started) })
+            spawn(async move { job.run(async |hold| Ok::<_, Error>(hold.token())).await })
         });
         let mut began = 0;
         for outcome in futures_util::future::join_all(tries).await {
@@ -152,7 +155,7 @@ async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
             begins.send(()).expect("somebody waits for it");
             std::future::pending::<()>().await;
         };
-        job.wait(SOON).run(work).await
+        job.max_wait(SOON).run(|hold| succeeding(work(hold))).await
     });
     soon("the work", begun).await.unwrap();
     assert!(second.inspect("dropped").await.unwrap().is_held());
@@ -184,7 +187,7 @@ async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
-    let ran = soon("cancelled work", job.run(|_| std::future::pending::<()>())).await;
+    let ran = soon("cancelled work", job.run(|_| succeeding(std::future::pending::<()>()))).await;
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
     // The drift allowance and the margin lie between the cancellation and the end of the key.
     assert_eq!(before.elapsed(), LEAST - ms(9 + 70));
@@ -196,7 +199,7 @@ async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = |keeper| job_lock(&stage, keeper, "overdue").at_least(HOUR).at_most(2 * LEAST);
     let run = job(&first)
-        .wait(SOON)
+        .max_wait(SOON)
         .try_start()
         .await
         .unwrap()
@@ -215,7 +218,7 @@ async fn a_lost_run_can_still_be_abandoned(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "unused").at_least(HOUR).at_most(2 * LEAST);
     let run = job
-        .wait(SOON)
+        .max_wait(SOON)
         .try_start()
         .await
         .unwrap()
@@ -271,10 +274,9 @@ async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
 async fn only_force_ends_a_cooldown_early(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "forced").at_least(HOUR);
-    job.run(|_| async {})
+    job.run(|_| succeeding(async {}))
         .await
         .unwrap()
-        .started()
         .expect("nobody else is here");
     assert_eq!(second.force_unlock("forced").await, Ok(true));
     assert!(job.try_start().await.unwrap().is_started());
@@ -295,17 +297,21 @@ async fn a_waiter_starts_when_the_cooldown_expires(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let job = job_lock(&stage, &first, "waited").at_least(LEAST);
-    job.run(|_| async {})
+    job.run(|_| succeeding(async {}))
         .await
         .unwrap()
-        .started()
         .expect("nobody else is here");
     // An ordinary waiter gets no signal when the cooldown expires. It retries by the key's TTL.
-    let mutex = stage.mutex(&second, "waited").wait(SOON);
+    let mutex = stage.mutex(&second, "waited").max_wait(SOON);
     let guard = soon("the lock", mutex.lock()).await.unwrap();
     assert_just_expired(before, LEAST);
     let before = Instant::now();
-    let late = job.clone().wait(Duration::from_millis(200)).try_start().await.unwrap();
+    let late = job
+        .clone()
+        .max_wait(Duration::from_millis(200))
+        .try_start()
+        .await
+        .unwrap();
     assert_eq!((late.is_skipped(), before.elapsed()), (true, ms(200)));
     guard.unlock().await.unwrap();
 }
@@ -333,17 +339,35 @@ async fn bad_times_and_other_kinds_are_reported(stage: Stage) {
     let day = Duration::from_secs(24 * 3600);
     let refused = keeper.job_lock("a").at_least(401 * day).try_start().await;
     assert!(
-        matches!(refused, Err(Error::Invalid { what: "lease", .. })),
+        matches!(
+            refused,
+            Err(Error::Invalid {
+                what: InvalidInput::Lease,
+                ..
+            })
+        ),
         "{refused:?}"
     );
     let refused = keeper.job_lock("a").at_most(Duration::ZERO).try_start().await;
     assert!(
-        matches!(refused, Err(Error::Invalid { what: "lease", .. })),
+        matches!(
+            refused,
+            Err(Error::Invalid {
+                what: InvalidInput::Lease,
+                ..
+            })
+        ),
         "{refused:?}"
     );
     let refused = keeper.job_lock("").try_start().await;
     assert!(
-        matches!(refused, Err(Error::Invalid { what: "name", .. })),
+        matches!(
+            refused,
+            Err(Error::Invalid {
+                what: InvalidInput::Name,
+                ..
+            })
+        ),
         "{refused:?}"
     );
     let guard = stage.mutex(&keeper, "a").lock().await.unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
+use lockkeeper::{CountDownLatch, Error, InvalidInput, Keeper, LatchEnd, ObjectKind};
 use tokio::task::JoinHandle;
 
 use super::capability::Capability;
@@ -26,7 +26,7 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 /// Sets the count and checks it once, which loads every script that a wait needs.
 async fn set(latch: &CountDownLatch, count: u32) {
     assert_eq!(latch.try_set_count(count).await, Ok(true));
-    let refused = latch.clone().limit(Duration::ZERO).wait().await;
+    let refused = latch.clone().max_wait(Duration::ZERO).wait().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
 }
 
@@ -133,11 +133,11 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let latch = first.latch("timed");
     set(&latch, 1).await;
-    times_out(ms(200), latch.clone().limit(ms(200)).wait()).await;
+    times_out(ms(200), latch.clone().max_wait(ms(200)).wait()).await;
     let before = first.round_trips();
     let long = spawn({
         let latch = latch.clone();
-        async move { latch.limit(SOON).wait().await }
+        async move { latch.max_wait(SOON).wait().await }
     });
     all_wait(&stage, &first, "timed", before, 1).await;
     second.latch("timed").count_down().await.unwrap();
@@ -149,10 +149,10 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
 async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
-    assert_eq!(latch.clone().limit(Duration::ZERO).wait().await, Ok(LatchEnd::Open));
+    assert_eq!(latch.clone().max_wait(Duration::ZERO).wait().await, Ok(LatchEnd::Open));
     set(&latch, 1).await;
     let before = keeper.round_trips();
-    let refused = latch.clone().limit(Duration::ZERO).wait().await;
+    let refused = latch.clone().max_wait(Duration::ZERO).wait().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert_eq!(keeper.round_trips() - before, 1);
 }
@@ -208,7 +208,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         latch.count().await.map(drop),
         latch.remove().await.map(drop),
         latch.wait().await.map(drop),
-        latch.clone().limit(Duration::ZERO).wait().await.map(drop),
+        latch.clone().max_wait(Duration::ZERO).wait().await.map(drop),
     ] {
         assert!(
             matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == stage.kind_of_mutex()),
@@ -226,8 +226,20 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
 async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("a{b");
-    assert!(matches!(latch.count().await, Err(Error::Invalid { what: "name", .. })));
-    assert!(matches!(latch.wait().await, Err(Error::Invalid { what: "name", .. })));
+    assert!(matches!(
+        latch.count().await,
+        Err(Error::Invalid {
+            what: InvalidInput::Name,
+            ..
+        })
+    ));
+    assert!(matches!(
+        latch.wait().await,
+        Err(Error::Invalid {
+            what: InvalidInput::Name,
+            ..
+        })
+    ));
 }
 
 #[test(on = STAGES.shared_layer())]

@@ -90,7 +90,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     for busy in NAMES {
         let guard = first.mutex(busy).lock().await.unwrap();
         match second.multi_mutex(NAMES).try_lock().await {
-            Err(Error::Busy { name, time_left }) => {
+            Err(Error::Busy { name, time_left, .. }) => {
                 assert_eq!(name, busy);
                 stage.check_ttl(time_left, Duration::from_secs(20)..);
             }
@@ -242,13 +242,13 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.multi_mutex(NAMES).lock().await.unwrap();
         for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
-            assert_eq!((reported, guard.token(name)), (*name, Some(token)));
+            assert_eq!((reported, guard.token(name)), (*name, token));
             assert!(
-                last[position] < Some(token),
+                last[position] < token,
                 "token of {name}: {:?} then {token:?}",
                 last[position]
             );
-            last[position] = Some(token);
+            last[position] = token;
         }
         assert_eq!(guard.token("d"), None);
         guard.unlock().await.unwrap();
@@ -259,9 +259,9 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
 #[test(on = STAGES)]
 async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let mutex = first.multi_mutex(NAMES).wait(Duration::ZERO);
+    let mutex = first.multi_mutex(NAMES).max_wait(Duration::ZERO);
     let guard = mutex.lock().await.expect("all are free");
-    let refused = second.multi_mutex(NAMES).wait(Duration::ZERO).lock().await;
+    let refused = second.multi_mutex(NAMES).max_wait(Duration::ZERO).lock().await;
     assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
     guard.unlock().await.unwrap();
 }
@@ -283,7 +283,7 @@ async fn a_dropped_wait_holds_nothing(stage: Stage) {
 async fn a_wait_that_ends_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
-    let reported = times_out(ms(200), second.multi_mutex(NAMES).wait(ms(200)).lock()).await;
+    let reported = times_out(ms(200), second.multi_mutex(NAMES).max_wait(ms(200)).lock()).await;
     assert_eq!(reported, "b");
     guard.unlock().await.unwrap();
     for name in NAMES {
@@ -305,7 +305,9 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
         second.multi_mutex(NAMES).lock().await,
     ] {
         match refused {
-            Err(Error::WrongKind { name, wanted, found }) => {
+            Err(Error::WrongKind {
+                name, wanted, found, ..
+            }) => {
                 assert_eq!((&*name, wanted, found), ("b", ObjectKind::Mutex, kind));
             }
             other => panic!("{other:?}"),
@@ -320,20 +322,9 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
 async fn run_gives_the_tokens_and_frees(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = keeper.multi_mutex(["x", "y"]);
-    let ran = mutex
-        .run(|hold| async move {
-            (
-                hold.token_of("x"),
-                hold.token_of("y"),
-                hold.token_of("z"),
-                hold.token().get(),
-            )
-        })
-        .await
-        .unwrap();
-    let (x, y, z, token) = ran;
+    let tokens = mutex.run(async |hold| Ok::<_, Error>(["x", "y", "z"].map(|name| hold.token_of(name))));
+    let [x, y, z] = tokens.await.unwrap();
     assert!(x.is_some() && y.is_some() && z.is_none());
-    assert_eq!(token, 0, "there is no one token for all");
     assert!(is_free(&keeper, "x").await && is_free(&keeper, "y").await);
 }
 

@@ -14,7 +14,7 @@ use super::capability::Capability;
 use super::multi::{NAMES, becomes_free, is_free};
 use super::timing::{let_others_run, times_out};
 use super::{GONE, Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
 
@@ -104,7 +104,7 @@ async fn a_wait_for_any_member_ends_on_time(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     for busy in NAMES {
         let _blocker = soon("the blocker", other.mutex(busy).lock()).await.unwrap();
-        times_out(ms(200), spread(&keepers).wait(ms(200)).lock()).await;
+        times_out(ms(200), spread(&keepers).max_wait(ms(200)).lock()).await;
     }
 }
 
@@ -189,7 +189,7 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
                     let _alone = inside.try_lock().expect("never two holders");
                     let_others_run(&other).await;
                 };
-                both.run(work).await.unwrap();
+                both.run(|hold| succeeding(work(hold))).await.unwrap();
             }
         })
     });
@@ -204,7 +204,7 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
         let mutex = other.fair_mutex(name);
-        spawn(async move { while mutex.run(|_| sleep(ms(40))).await.is_ok() {} })
+        spawn(async move { while mutex.run(|_| succeeding(sleep(ms(40)))).await.is_ok() {} })
     });
     until("two queues", async || {
         is_awaited(&keeper, "a").await && is_awaited(&keeper, "b").await
@@ -213,7 +213,7 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     let both = MultiLock::new()
         .mutex(keeper.fair_mutex("a"))
         .mutex(keeper.fair_mutex("b"));
-    drop(both.wait(ALL_ROUNDS).lock().await.unwrap());
+    drop(both.max_wait(ALL_ROUNDS).lock().await.unwrap());
     other.close().await;
     soon("the end of the load", join_all(load)).await;
 }
@@ -228,7 +228,10 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) 
     let guard = all.lock().await.unwrap();
     assert!(guard.names().eq(["b", "d", "c", "a"]));
     for (name, token) in guard.tokens() {
-        assert_eq!(other.inspect(name).await.unwrap().token, stage.stored_token(token));
+        assert_eq!(
+            other.inspect(name).await.unwrap().token,
+            stage.stored_token(token.unwrap())
+        );
     }
 }
 

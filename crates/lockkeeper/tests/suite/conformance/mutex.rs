@@ -2,13 +2,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::Instant;
 
 use super::timing::{assert_just_expired, times_out};
 use super::{GONE, Stage, Stages};
-use crate::fixture::{SOON, ms, soon};
+use crate::fixture::{SOON, ms, soon, succeeding};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
@@ -127,7 +127,7 @@ async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
     let lease = Lease::renewed(ms(900));
     let guard = first.lease(lease).lock().await.unwrap();
-    times_out(ms(2_000), second.wait(ms(2_000)).lock()).await;
+    times_out(ms(2_000), second.max_wait(ms(2_000)).lock()).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
@@ -231,7 +231,7 @@ async fn closing_frees_what_is_held(stage: Stage) {
 #[test(on = STAGES.shared_layer())]
 async fn run_returns_the_value_and_releases(stage: Stage) {
     let (first, second) = stage.two("run").await;
-    let token = first.run(|hold| async move { hold.token() }).await.unwrap();
+    let token = first.run(async |hold| Ok::<_, Error>(hold.token())).await.unwrap();
     assert!(second.try_lock().await.unwrap().token() > token);
 }
 
@@ -240,7 +240,7 @@ async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     let (first, _) = stage.two("run-lost").await;
     let ran = first
         .lease(Lease::fixed(ms(200)))
-        .run(|_| std::future::pending::<()>())
+        .run(|_| succeeding(std::future::pending::<()>()))
         .await;
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
 }
@@ -259,14 +259,26 @@ async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
         // untimed: the lease is refused.
         let refused = mutex.clone().lease(Lease::renewed(lease)).lock().await;
         assert!(
-            matches!(refused, Err(Error::Invalid { what: "lease", .. })),
+            matches!(
+                refused,
+                Err(Error::Invalid {
+                    what: InvalidInput::Lease,
+                    ..
+                })
+            ),
             "{lease:?}: {refused:?}"
         );
     }
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
         let refused = stage.mutex(&keeper, name).try_lock().await;
         assert!(
-            matches!(refused, Err(Error::Invalid { what: "name", .. })),
+            matches!(
+                refused,
+                Err(Error::Invalid {
+                    what: InvalidInput::Name,
+                    ..
+                })
+            ),
             "{name}: {refused:?}"
         );
     }

@@ -109,7 +109,7 @@ impl Number {
                     latch.count_down().await.map(drop),
                     latch.count().await.map(drop),
                     latch.wait().await.map(drop),
-                    latch.clone().limit(Duration::ZERO).wait().await.map(drop),
+                    latch.clone().max_wait(Duration::ZERO).wait().await.map(drop),
                     latch.remove().await.map(drop),
                 ]
             }
@@ -187,7 +187,7 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
     for there in ALL {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
-        let mutex = keeper.mutex(name).layout(Layout::Plain).wait(SOON);
+        let mutex = keeper.mutex(name).layout(Layout::Plain).max_wait(SOON);
         for refused in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
             let Err(Error::WrongKind { found, .. }) = &refused else {
                 panic!("{there:?}: {refused:?}");

@@ -6,6 +6,7 @@ use lockkeeper::{Error, Keeper};
 
 use super::capability::Capability;
 use super::{Stage, Stages};
+use crate::fixture::Started;
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -53,7 +54,7 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
         "several names": |keeper| keeper.multi_mutex(["a", "b"]).try_lock().await?;
         "job": |keeper| {
             let run = keeper.job_lock("a").try_start().await?;
-            run.started().ok_or_else(|| Error::Busy { name: "a".to_owned(), time_left: None })?
+            run.started().expect("the name is free")
         };
     });
     ways.retain(|way| way.name != "fenced mutex" || !stage.has_sessions());

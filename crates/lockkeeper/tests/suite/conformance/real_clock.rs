@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, JobRun, Lease, LossReason, MultiLock, Unlocked};
+use lockkeeper::{Error, Lease, LossReason, MultiLock, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::barrier::{becomes, coming};
@@ -10,7 +10,7 @@ use super::capability::Capability;
 use super::multi_keepers::every_kind;
 use super::semaphore::{counts, counts_become};
 use super::{Stage, Stages};
-use crate::fixture::{SOON, ms, soon};
+use crate::fixture::{SOON, ms, soon, succeeding};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 const OTHER_OBJECTS: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
@@ -38,7 +38,7 @@ async fn a_fixed_lease_expires(stage: Stage) {
 async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
     let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();
-    let refused = second.clone().wait(BEYOND).lock().await;
+    let refused = second.clone().max_wait(BEYOND).lock().await;
     // First, because a holder that knows of its loss is no second holder.
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert!(
@@ -55,11 +55,11 @@ async fn the_other_kinds_expire(stage: Stage) {
     assert_eq!(brief.try_set_permits_for(2, SHORT).await, Ok(true));
     assert_eq!(counts(&brief).await, (2, 0, 2));
     let job = first.job_lock("job").at_least(SHORT);
-    assert_eq!(job.run(|_| async {}).await, Ok(JobRun::Started(())));
+    assert_eq!(job.run(|_| succeeding(async {})).await, Ok(Some(())));
     let _dead = every_kind(&first).lease(Lease::fixed(SHORT)).lock().await.unwrap();
 
     let takes = async |next: MultiLock| {
-        let guard = next.wait(SOON).lock().await.unwrap();
+        let guard = next.max_wait(SOON).lock().await.unwrap();
         assert!(began.elapsed() >= SHORT, "{guard:?}");
     };
     tokio::join!(

@@ -46,7 +46,7 @@ async fn a_reader_behind_a_writer_gives_up_on_time(stage: Stage) {
     let (first, second) = two(&stage, "prices").await;
     let _writer = second.write().await.unwrap();
     for lock in [first, second] {
-        times_out(ms(100), lock.wait(ms(100)).read()).await;
+        times_out(ms(100), lock.max_wait(ms(100)).read()).await;
     }
 }
 
@@ -185,7 +185,7 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
         assert!(last < Some(writer.token()), "token {last:?} then {:?}", writer.token());
         last = Some(writer.token());
         let reader = writer.downgrade().await.unwrap();
-        assert_eq!(reader.handle().token().get(), 0);
+        assert!(reader.handle().tokens().eq([(reader.name(), None)]));
         reader.unlock().await.unwrap();
     }
     // Nothing is stored for a free name.
@@ -201,7 +201,7 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
     let refused = [
         lock.try_read().await.map(drop),
         lock.try_write().await.map(drop),
-        lock.clone().wait(SOON).read().await.map(drop),
+        lock.clone().max_wait(SOON).read().await.map(drop),
         lock.write().await.map(drop),
     ];
     for refused in refused {
@@ -260,7 +260,7 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     one.extend(Duration::from_secs(20)).await.unwrap();
     assert!(one.remaining() > Duration::from_secs(15));
     assert!(another.remaining() < ms(300), "each by itself");
-    times_out(ms(700), second.clone().wait(ms(700)).write()).await;
+    times_out(ms(700), second.clone().max_wait(ms(700)).write()).await;
     assert_eq!(one.unlock().await, Ok(Unlocked::Freed));
     second.try_write().await.unwrap().unlock().await.unwrap();
 }

@@ -131,7 +131,7 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
     });
     waits(&first, "past", 1).await;
     assert!(is_busy(&lock.try_read().await) && is_busy(&second.rwlock("past").try_read().await));
-    assert!(is_busy(&lock.clone().wait(Duration::ZERO).read().await));
+    assert!(is_busy(&lock.clone().max_wait(Duration::ZERO).read().await));
 
     reader.unlock().await.unwrap();
     let writer = soon("the writer", writing).await.unwrap().unwrap();
@@ -145,11 +145,11 @@ async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
     let writing = spawn({
-        let lock = second.rwlock("given up").wait(ms(600));
+        let lock = second.rwlock("given up").max_wait(ms(600));
         async move { times_out(ms(600), lock.write()).await }
     });
     waits(&first, "given up", 1).await;
-    times_out(ms(200), lock.clone().wait(ms(200)).read()).await;
+    times_out(ms(200), lock.clone().max_wait(ms(200)).read()).await;
     let waiting = spawn(async move { lock.read().await });
     writing.await.unwrap();
     drop(soon("the reader behind", waiting).await.unwrap().unwrap());

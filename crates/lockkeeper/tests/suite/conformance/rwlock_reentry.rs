@@ -104,7 +104,7 @@ async fn another_scope_is_a_stranger(stage: Stage) {
     let refused = scope.read(&longer).await;
     assert_invalid(refused, "could outlast");
 
-    let refused = Scope::new().read(&lock.clone().wait(Duration::ZERO)).await;
+    let refused = Scope::new().read(&lock.clone().max_wait(Duration::ZERO)).await;
     assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
     assert_eq!(outer.unlock().await, Ok(Unlocked::Freed));
 }
@@ -167,7 +167,7 @@ fn a_thread_converts(pair: &Pair) {
     assert!(other.blocking_try_read().is_ok() && is_busy(&other.blocking_try_write()));
     assert!(lock.blocking_read().is_ok());
     assert_eq!(reader.unlock(), Ok(Unlocked::Freed));
-    assert!(other.wait(SOON).blocking_write().is_ok());
+    assert!(other.max_wait(SOON).blocking_write().is_ok());
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -177,14 +177,14 @@ fn a_thread_waits_and_is_woken(pair: &Pair) {
         let writer = first.blocking_write().unwrap();
         let waiting = {
             let second = second.clone();
-            thread::spawn(move || second.wait(SOON).blocking_read().map(|guard| guard.unlock()))
+            thread::spawn(move || second.max_wait(SOON).blocking_read().map(|guard| guard.unlock()))
         };
         writer.unlock().unwrap();
         assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));
         let reader = second.blocking_read().unwrap();
         let waiting = {
             let first = first.clone();
-            thread::spawn(move || first.wait(SOON).blocking_write().map(|guard| guard.unlock()))
+            thread::spawn(move || first.max_wait(SOON).blocking_write().map(|guard| guard.unlock()))
         };
         reader.unlock().unwrap();
         assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));

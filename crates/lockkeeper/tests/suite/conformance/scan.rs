@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper::{Error, Inspection, Keeper, Layout};
+use lockkeeper::{Error, Inspection, InvalidInput, Keeper, Layout};
 
 use super::capability::Capability;
 use super::{Stage, Stages};
@@ -162,7 +162,10 @@ async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     for pattern in [String::new(), "x".repeat(1025)] {
         assert!(matches!(
             keeper.scan(&pattern),
-            Err(Error::Invalid { what: "name", .. })
+            Err(Error::Invalid {
+                what: InvalidInput::Name,
+                ..
+            })
         ));
     }
     // A pattern need not be a valid name.

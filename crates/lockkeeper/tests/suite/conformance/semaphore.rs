@@ -146,7 +146,7 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     let wants = [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)];
     let tasks: Vec<_> = wants
         .map(|(keeper, permits)| {
-            let semaphore = keeper.semaphore("wants").wait(SOON);
+            let semaphore = keeper.semaphore("wants").max_wait(SOON);
             spawn(async move {
                 let permit = semaphore.acquire_many(permits).await?;
                 tokio::task::yield_now().await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lockkeeper::{Error, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, InvalidInput, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
@@ -32,7 +32,7 @@ async fn without_permits_there_are_none(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn a_wait_without_permits_ends_on_time(stage: Stage) {
     let semaphore = stage.keeper().await.semaphore("unset");
-    times_out(ms(100), semaphore.wait(ms(100)).acquire()).await;
+    times_out(ms(100), semaphore.max_wait(ms(100)).acquire()).await;
 }
 
 #[test(on = STAGES.core())]
@@ -112,11 +112,17 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     assert!(matches!(
         // untimed: the lease is refused.
         semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await,
-        Err(Error::Invalid { what: "lease", .. })
+        Err(Error::Invalid {
+            what: InvalidInput::Lease,
+            ..
+        })
     ));
     assert!(matches!(
         keeper.semaphore("a}b").acquire().await,
-        Err(Error::Invalid { what: "name", .. })
+        Err(Error::Invalid {
+            what: InvalidInput::Name,
+            ..
+        })
     ));
     assert_eq!(keeper.round_trips(), before);
     assert_eq!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await, Ok(true));

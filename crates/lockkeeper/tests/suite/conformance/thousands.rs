@@ -15,7 +15,7 @@ async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
         let mutex = keeper
             .mutex(format!("order:{number:05}"))
             .lease(Lease::renewed(2 * PATIENCE));
-        async move { mutex.wait(PATIENCE).lock().await.unwrap() }
+        async move { mutex.max_wait(PATIENCE).lock().await.unwrap() }
     };
     stream::iter(0..count).map(lock).buffer_unordered(64).collect().await
 }

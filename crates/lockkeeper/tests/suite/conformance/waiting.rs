@@ -46,16 +46,16 @@ async fn a_wait_ends_on_time(stage: Stage) {
     let _guard = first.lock().await.unwrap();
     let (_, third) = stage.two("on-time").await;
     for other in [first.clone(), second, third] {
-        times_out(ms(300), other.wait(ms(300)).lock()).await;
+        times_out(ms(300), other.max_wait(ms(300)).lock()).await;
     }
 }
 
 #[test(on = STAGES)]
 async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = stage.two("zero").await;
-    let guard = first.wait(Duration::ZERO).lock().await.expect("free");
+    let guard = first.max_wait(Duration::ZERO).lock().await.expect("free");
     assert!(matches!(
-        second.wait(Duration::ZERO).lock().await,
+        second.max_wait(Duration::ZERO).lock().await,
         Err(Error::Busy { .. })
     ));
     drop(guard);
@@ -65,7 +65,7 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
 async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     let ((first, second), started) = (stage.two("separate").await, Instant::now());
     let _guard = first.lease(Lease::fixed(ms(700))).lock().await.unwrap();
-    let patient = second.lease(Lease::fixed(ms(200))).wait(Duration::from_secs(5));
+    let patient = second.lease(Lease::fixed(ms(200))).max_wait(Duration::from_secs(5));
     let got = patient.lock().await.expect("the wait is not capped by the lease");
     assert_just_expired(started, ms(700));
     // The whole lease, less the drift allowance and the margin.
@@ -168,12 +168,9 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     let polling = Polling::every(Duration::from_millis(20)).attempts(5);
     let started = Instant::now();
     let refused = soon("giving up", second.polling(polling).lock()).await;
-    assert_eq!(
-        refused.map(|_| ()),
-        Err(Error::AttemptsExhausted {
-            name: "polled".to_owned(),
-            attempts: 5
-        })
+    assert!(
+        matches!(&refused, Err(Error::AttemptsExhausted { name, attempts: 5, .. }) if name == "polled"),
+        "{refused:?}"
     );
     assert!(started.elapsed() >= Duration::from_millis(80));
 }
@@ -183,7 +180,7 @@ async fn polling_waits_no_longer_than_asked(stage: Stage) {
     let (first, second) = stage.two("polled-budget").await;
     let guard = first.lock().await.unwrap();
     let polling = Polling::every(ms(10)).growing(3.0, Duration::from_secs(1));
-    times_out(ms(500), second.clone().polling(polling).wait(ms(500)).lock()).await;
+    times_out(ms(500), second.clone().polling(polling).max_wait(ms(500)).lock()).await;
     guard.unlock().await.unwrap();
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }

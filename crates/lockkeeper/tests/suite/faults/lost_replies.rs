@@ -13,7 +13,7 @@ use lockkeeper_testkit::{
 };
 use redis::cmd;
 
-use crate::fixture::PATIENCE;
+use crate::fixture::{PATIENCE, Started};
 
 /// How many runs are under way at once. Most of a run is the pause before a retry.
 const ROUTES: usize = 12;
@@ -43,7 +43,7 @@ const ALL: [Procedure; 8] = {
 impl Procedure {
     /// Only `keeper` loses a reply.
     async fn run(self, keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
-        let rival = other.mutex(name).lease(LEASE).wait(PATIENCE);
+        let rival = other.mutex(name).lease(LEASE).max_wait(PATIENCE);
         match self {
             Self::Mutex => {
                 let guard = keeper.mutex(name).lease(LEASE).lock().await?;
@@ -94,7 +94,7 @@ impl Procedure {
             }
             Self::Cooldown => {
                 let job = |keeper: &Keeper| keeper.job_lock(name).at_least(LONG);
-                let run = job(keeper).wait(PATIENCE).try_start().await?;
+                let run = job(keeper).max_wait(PATIENCE).try_start().await?;
                 run.started().expect("the first run").unlock().await?;
                 assert!(job(other).try_start().await?.is_skipped());
                 assert!(other.inspect(name).await?.cooldown.is_some());

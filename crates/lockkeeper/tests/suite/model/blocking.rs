@@ -35,7 +35,7 @@ fn assert_timed_out(result: &Result<(), Error>) {
 fn a_wait_ends_on_time(layout: Layout) {
     let (clock, first, second) = two_processes();
     let _guard = first.mutex("a").layout(layout).blocking_lock().unwrap();
-    let mutex = second.mutex("a").layout(layout).wait(SPAN);
+    let mutex = second.mutex("a").layout(layout).max_wait(SPAN);
     assert_timed_out(&ends_after_span(&clock, &second, || mutex.blocking_lock().map(drop)));
 }
 
@@ -43,7 +43,7 @@ fn a_wait_ends_on_time(layout: Layout) {
 fn the_wait_of_a_reader_ends_on_time() {
     let (clock, first, second) = two_processes();
     let _writer = first.rwlock("a").blocking_write().unwrap();
-    let lock = second.rwlock("a").wait(SPAN);
+    let lock = second.rwlock("a").max_wait(SPAN);
     assert_timed_out(&ends_after_span(&clock, &second, || lock.blocking_read().map(drop)));
 }
 

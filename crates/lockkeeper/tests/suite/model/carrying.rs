@@ -14,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Works for longer than the default lease.
-fn slow(_: HoldHandle) -> BoxFuture<'static, Result<(), Error>> {
+fn slow<T>(_: HoldHandle<T>) -> BoxFuture<'static, Result<(), Error>> {
     sleep(MINUTE).map(Ok).boxed()
 }
 
@@ -53,7 +53,7 @@ async fn work_never_starts_without_the_lock() {
     let guard = keeper.mutex("a").lock().await.unwrap();
     timeout(SECOND, keeper.mutex("a").carry(never)).await.unwrap_err();
     assert_eq!(keeper.stats().waiting, 0);
-    let error = keeper.mutex("a").wait(SECOND).carry(never).await.unwrap_err();
+    let error = keeper.mutex("a").max_wait(SECOND).carry(never).await.unwrap_err();
     assert!(error.is_contention() && !error.is_lost(), "{error}");
     assert_eq!(keeper.job_lock("a").carry(never).await, Ok(None));
 
@@ -81,7 +81,8 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
     };
     let (gone, own) = (Error::Lost(LossReason::GoneOnServer), Error::Closed);
     assert_eq!(mutex.carry(forced(Ok(1))).await, Err(gone.clone()));
-    assert_eq!(mutex.carry(forced(Err(own.clone()))).await, Err(own));
+    assert_eq!(mutex.carry(forced(Err(own.clone()))).await, Err(own.clone()));
+    assert_eq!(mutex.run(forced(Err(own.clone()))).await, Err(own));
     assert_eq!(mutex.run(forced(Ok(1))).await, Err(gone));
 }
 

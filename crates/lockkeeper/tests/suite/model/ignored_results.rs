@@ -17,13 +17,9 @@ macro_rules! assert_warned {
 
 #[test]
 fn ignoring_these_results_is_a_warning() {
-    let (keeper, fallible) = (Keeper::embedded(), async |_| Err::<(), _>("failed"));
+    let keeper = Keeper::embedded();
     assert_warned! {
-        keeper.job_lock("a").run(fallible).await?;
-        keeper.job_lock("a").run(fallible).await?.started();
-        keeper.job_lock("a").run(fallible).await?.into_result();
         keeper.job_lock("a").try_start().await?;
-        keeper.mutex("a").run(fallible).await?;
         keeper.mutex("a").lock().await?;
         keeper.mutex("a").blocking_lock()?;
         keeper.multi_mutex(["a"]).lock().await?;
@@ -31,7 +27,6 @@ fn ignoring_these_results_is_a_warning() {
         keeper.rwlock("a").write().await?;
         keeper.semaphore("a").acquire().await?;
         keeper.latch("a").wait().await?;
-        keeper.barrier("a", 1).wait_with(async || Err("failed")).await?;
         keeper.election("a").stand()?;
         keeper.election("a").observe();
         keeper.scan("*")?;

@@ -9,6 +9,8 @@ use lockkeeper_testkit::wait_until;
 use tokio::spawn;
 use tokio::task::JoinHandle;
 
+use crate::fixture::Started;
+
 const MS: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(30);
@@ -73,7 +75,7 @@ async fn a_waiter_acquires_when_the_lease_expires() {
 async fn a_wait_limit_ignores_real_time() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
-    let waiter = spawn(async move { keeper.mutex("seat").wait(5 * MS).lock().await });
+    let waiter = spawn(async move { keeper.mutex("seat").max_wait(5 * MS).lock().await });
     tokio::time::sleep(20 * MS).await;
     let result = ends_after(&clock, 5 * MS, waiter).await;
     assert!(matches!(result, Err(Error::TimedOut { waited, .. }) if waited == 5 * MS));
@@ -115,7 +117,7 @@ async fn a_barrier_survives_a_long_advance_and_times_out() {
     clock.advance(10 * MINUTE).await;
     barrier.wait().await.unwrap();
     first.await.unwrap().unwrap();
-    let alone = spawn(async move { barrier.limit(MINUTE).wait().await });
+    let alone = spawn(async move { barrier.max_wait(MINUTE).wait().await });
     assert!(matches!(
         ends_after(&clock, MINUTE, alone).await,
         Err(Error::TimedOut { .. })
@@ -151,7 +153,7 @@ async fn a_release_needs_no_advance() {
 async fn a_task_can_advance_past_a_future_that_is_not_polled() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
-    let mutex = keeper.mutex("seat").wait(MINUTE);
+    let mutex = keeper.mutex("seat").max_wait(MINUTE);
     let mut waiter = Box::pin(mutex.lock());
     assert!(futures_util::future::poll_immediate(&mut waiter).await.is_none());
     spawn(async move { clock.advance(2 * MINUTE).await }).await.unwrap();
@@ -163,7 +165,7 @@ async fn a_blocking_caller_acquires_before_its_limit() {
     // Created outside a runtime, the keepers have threads of their own.
     let (clock, keeper, peer) = std::thread::spawn(two_processes).join().unwrap();
     let _crashed = peer.mutex("seat").lease(Lease::fixed(MINUTE)).lock().await.unwrap();
-    let mutex = keeper.mutex("seat").wait(MINUTE + MS);
+    let mutex = keeper.mutex("seat").max_wait(MINUTE + MS);
     let waiter = std::thread::spawn(move || mutex.blocking_lock().map(drop));
     wait_until("the waiter", SOON, async || {
         peer.inspect("seat").await.unwrap().waiting.len() == 1

@@ -39,7 +39,7 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
-    let in_front = keeper.mutex("seat").wait(SHORT);
+    let in_front = keeper.mutex("seat").max_wait(SHORT);
     let in_front = spawn(async move { in_front.lock().await });
     tokio::task::yield_now().await;
     let polling = keeper.mutex("seat").polling(Polling::every(HOUR).attempts(1));
@@ -65,7 +65,7 @@ async fn a_polling_pause_without_end_is_one() {
     let growing = Polling::every(Duration::from_secs(1)).growing(f64::INFINITY, Duration::MAX);
     for polling in [never, growing] {
         for mutex in [waiter.mutex("seat"), waiter.fair_mutex("fair")] {
-            let mutex = mutex.polling(polling).wait(Duration::from_millis(50));
+            let mutex = mutex.polling(polling).max_wait(Duration::from_millis(50));
             let reported = soon("the end of the wait", mutex.lock()).await;
             assert!(reported.is_err_and(|error| error.is_contention()));
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, LossReason, Polling, Unlocked};
 use tokio::time::{Instant, advance};
 
-use crate::fixture::spawn;
+use crate::fixture::{Started, spawn, succeeding};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -69,7 +69,7 @@ async fn a_wait_takes_exactly_its_budget() {
     let _guard = keeper.mutex("budget").lock().await.unwrap();
     for mutex in [keeper.mutex("budget"), other.mutex("budget")] {
         let started = Instant::now();
-        let refused = mutex.wait(90 * SECOND).lock().await;
+        let refused = mutex.max_wait(90 * SECOND).lock().await;
         assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
         let waited = started.elapsed();
         assert!(
@@ -113,10 +113,10 @@ async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("work").lease(Lease::fixed(10 * SECOND));
     let started = Instant::now();
-    let ran = mutex.run(|_| tokio::time::sleep(60 * SECOND)).await;
+    let ran = mutex.run(|_| succeeding(tokio::time::sleep(60 * SECOND))).await;
     assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
     assert!(started.elapsed() < 10 * SECOND);
-    let ran = mutex.run(|_| async { tokio::time::sleep(5 * SECOND).await }).await;
+    let ran = mutex.run(|_| succeeding(tokio::time::sleep(5 * SECOND))).await;
     assert_eq!(ran, Ok(()));
 }
 
@@ -162,8 +162,9 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
                 let ran = job.run(async |_| {
                     runs.lock().unwrap().push(began.elapsed());
                     tokio::time::sleep(machine * 20 * MINUTE).await;
+                    Ok::<_, Error>(())
                 });
-                let _may_be_skipped = ran.await.unwrap();
+                ran.await.unwrap();
                 tokio::time::sleep(10 * MINUTE).await;
             }
         })
@@ -193,7 +194,14 @@ async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
         let _dead = std::mem::ManuallyDrop::new(job(&keeper).try_start().await.unwrap().started().unwrap());
         advance(cost - SECOND).await;
         assert!(job(&other).try_start().await.unwrap().is_skipped());
-        assert!(job(&other).wait(60 * SECOND).try_start().await.unwrap().is_started());
+        assert!(
+            job(&other)
+                .max_wait(60 * SECOND)
+                .try_start()
+                .await
+                .unwrap()
+                .is_started()
+        );
         assert!(
             (cost..cost + SECOND).contains(&began.elapsed()),
             "{:?}",

@@ -32,7 +32,13 @@ fn nodes(url: &str) -> Vec<RedisConfig> {
 #[track_caller]
 fn assert_refused(url: &str, advice: &str) {
     let error = Keeper::connect_lazy(url).expect_err(url);
-    assert!(matches!(error, Error::Invalid { what, .. } if what == "configuration"));
+    assert!(matches!(
+        error,
+        Error::Invalid {
+            what: crate::InvalidInput::Configuration,
+            ..
+        }
+    ));
     let shown = format!("{error} {error:?}");
     assert!(shown.contains(advice), "{url}: {shown}");
     assert!(!shown.contains("hunter2") && !shown.contains("user7"), "{url}: {shown}");

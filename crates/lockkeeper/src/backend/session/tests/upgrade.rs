@@ -32,7 +32,7 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
         "{}?lockkeeper-schema={name}&connect-limit=30s",
         PostgresServer::url_of(&[relay.address()])
     );
-    let mutex = |keeper: &Keeper| keeper.mutex("a").lease(Lease::renewed(HOUR)).wait(PATIENCE);
+    let mutex = |keeper: &Keeper| keeper.mutex("a").lease(Lease::renewed(HOUR)).max_wait(PATIENCE);
     let upgrade = async |migrations: &[&[&str]]| {
         let statement = script(&name, migrations).unwrap();
         wait_until("the upgrade", PATIENCE, async || client.try_sql(&statement).await).await;

@@ -6,7 +6,9 @@ use lockkeeper::simulation::{Matcher, Rule};
 use lockkeeper::{Layout, Lease, Mutex};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, releases, renewals, secs, timed};
+use crate::fixture::{
+    Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, releases, renewals, secs, succeeding, timed,
+};
 
 const NAME: &str = "held";
 const RESPONSE_LIMIT: Duration = ms(700);
@@ -68,7 +70,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
             match call {
                 Lock => drop(mutex.lock().await),
                 TryLock => drop(mutex.try_lock().await),
-                Run => drop(mutex.run(async |_| ()).await),
+                Run => drop(mutex.run(|_| succeeding(async {})).await),
                 Unlock => drop(guard.unwrap().unlock().await),
                 Extend => drop(guard.unwrap().extend(secs(40)).await),
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, SteeredClock, locking, ms, secs, spawn, timed};
+use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, SteeredClock, locking, ms, secs, spawn, succeeding, timed};
 
 fn steered(bed: &Bed, clock: &SteeredClock) -> Client {
     bed.client_from(Keeper::builder().clock(clock.clone()))
@@ -20,7 +20,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     let fixed = client.mutex("fixed").lease(Lease::fixed(secs(600)));
     let fixed = fixed.lock().await.unwrap();
     let running = client.mutex("running");
-    let work = spawn(async move { running.run(|_| std::future::pending::<()>()).await });
+    let work = spawn(async move { running.run(|_| succeeding(std::future::pending::<()>())).await });
     let lost = [spawn(renewed.lost()), spawn(fixed.lost())];
     sleep(ms(100)).await;
 
@@ -99,7 +99,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     for hours in [0, 1, 24] {
         late.put_forward(secs(hours * 3600));
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
-        let (refused, took) = timed(second.clone().wait(ms(50)).lock()).await;
+        let (refused, took) = timed(second.clone().max_wait(ms(50)).lock()).await;
         assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
         assert_eq!(took, ms(50));
     }

@@ -101,7 +101,7 @@ async fn a_try_never_gets_a_late_grant(layout: Layout) {
 async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
     let bed = Bed::new(layout);
     let client = bed.client();
-    let mutex = client.mutex("late").lease(Lease::fixed(LEASE)).wait(ms(300));
+    let mutex = client.mutex("late").lease(Lease::fixed(LEASE)).max_wait(ms(300));
     let thaw = Instant::now() + FREEZE;
     freeze_over_an_acquire(&client);
     let (outcome, took) = timed(mutex.lock()).await;

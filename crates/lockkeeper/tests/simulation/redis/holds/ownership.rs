@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::trusted;
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, locking, ms, secs, spawn, timed};
+use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, locking, ms, secs, spawn, succeeding, timed};
 
 /// Two tasks on one thread are two callers. From redisson/redisson#4467.
 #[test(paused, model = LAYOUTS)]
@@ -16,7 +16,7 @@ async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
     let mutex = bed.client().mutex("one-thread");
     let (first, _) = locking(&mutex).await.unwrap().unwrap();
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
-    let (refused, took) = timed(mutex.clone().wait(ms(100)).lock()).await;
+    let (refused, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert_eq!(took, ms(100));
     let mut second = Box::pin(mutex.lock());
@@ -36,7 +36,7 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     let guard = bed.client().mutex("patient").lock().await.unwrap();
     let lease = ms(400);
     let waiter = bed.client().mutex("patient").lease(Lease::fixed(lease));
-    let waiting = locking(&waiter.wait(secs(20)));
+    let waiting = locking(&waiter.max_wait(secs(20)));
     sleep(lease * 3).await;
     assert!(!waiting.is_finished(), "a wait is not cut by its lease");
     guard.unlock().await.unwrap();
@@ -91,7 +91,7 @@ async fn ends_early(mutex: &Mutex, other: &Mutex, round_trip: Duration) {
         let holder = mutex.clone();
         let aborted = spawn(async move {
             if runs_work {
-                return holder.run(|_| work).await.unwrap();
+                return holder.run(|_| succeeding(work)).await.unwrap();
             }
             let _guard = holder.lock().await.unwrap();
             work.await;

@@ -55,7 +55,7 @@ async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
     let far = far_client(&bed);
     for _ in 0..5 {
         sleep(secs(3)).await;
-        let (guard, took) = timed(far.mutex("a").wait(secs(60)).lock()).await;
+        let (guard, took) = timed(far.mutex("a").max_wait(secs(60)).lock()).await;
         assert!(took < secs(6), "{took:?}");
         guard.unwrap().unlock().await.unwrap();
     }
@@ -66,7 +66,7 @@ async fn far_processes_are_all_served(place: Place) {
     let bed = place.bed();
     contend(&bed, 2, ms(100));
     let use_once = async |client: Client| {
-        let guard = client.mutex("a").wait(secs(60)).lock().await.unwrap();
+        let guard = client.mutex("a").max_wait(secs(60)).lock().await.unwrap();
         guard.unlock().await.unwrap();
     };
     let (_, took) = timed(join_all((0..10).map(|_| use_once(far_client(&bed))))).await;
@@ -87,7 +87,12 @@ async fn a_process_that_misses_its_turns_does_not_keep_them_from_a_younger_one()
     too_far.link.set_latency(ms(200));
     let older = spawn(async move { too_far.fenced_mutex("a").lock().await.map(drop) });
     sleep(secs(20)).await;
-    let _guard = far_client(&bed).fenced_mutex("a").wait(secs(60)).lock().await.unwrap();
+    let _guard = far_client(&bed)
+        .fenced_mutex("a")
+        .max_wait(secs(60))
+        .lock()
+        .await
+        .unwrap();
     assert!(!older.is_finished());
 }
 
@@ -105,7 +110,7 @@ async fn a_wait_for_too_many_permits_does_not_keep_the_turns_from_a_younger_one(
     });
     spawn(async move { greedy.acquire_many(2).await });
     sleep(secs(20)).await;
-    drop(far.wait(secs(60)).acquire().await.unwrap());
+    drop(far.max_wait(secs(60)).acquire().await.unwrap());
 }
 
 /// They begin to wait together, so each node sees another of them as the oldest.
@@ -119,7 +124,7 @@ async fn processes_that_are_each_near_another_node_are_served() {
         client.link.set_latency(ms(10));
         let abroad = acquires("a").when(move |call| call.node != home);
         let _delay = client.link.on(abroad).delay_requests(ms(80));
-        let guard = client.mutex("a").wait(secs(60)).lock().await.unwrap();
+        let guard = client.mutex("a").max_wait(secs(60)).lock().await.unwrap();
         guard.unlock().await.unwrap();
     });
     let (_, took) = timed(join_all(waits)).await;

@@ -27,7 +27,7 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let leaves = operations("left").containing("Leave");
     let lost = bed.network.on(leaves.clone()).swallow_reply_then_reset();
     let barrier = bed.client().barrier("left", 2);
-    let left = barrier.clone().limit(ms(50)).wait().await;
+    let left = barrier.clone().max_wait(ms(50)).wait().await;
     assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
     assert_eq!((lost.times_fired(), bed.network.count(&leaves)), (1, 2));
     assert_eq!(barrier.is_broken().await, Ok(true));

@@ -7,7 +7,7 @@ use lockkeeper::simulation::Fault;
 use lockkeeper::{JobLock, Layout, Unlocked};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, ms, releases, secs, spawn};
+use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, Started, acquires, ms, releases, secs, spawn};
 
 const PERIOD: Duration = secs(50);
 

@@ -181,7 +181,7 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     let bed = bed();
     let ((near, guard), far) = (held(&bed).await, client(&bed));
     let slow = far.link.on(releases("f")).times(1).delay_replies(secs(3));
-    let (ended, took) = timed(far.fair_mutex("f").wait(ms(500)).lock()).await;
+    let (ended, took) = timed(far.fair_mutex("f").max_wait(ms(500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(500));
     slow.fired().await;

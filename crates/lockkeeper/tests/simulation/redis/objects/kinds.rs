@@ -63,7 +63,7 @@ async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     bed.server().set_items(NAME, vec!["data".to_owned()]);
     let mutex = bed.client().mutex(NAME);
-    for mutex in [mutex.clone().wait(ms(300)), mutex] {
+    for mutex in [mutex.clone().max_wait(ms(300)), mutex] {
         let (refused, took) = timed(mutex.lock()).await;
         let Err(Error::WrongKind { wanted, .. }) = refused else {
             panic!("{refused:?}")
@@ -159,7 +159,7 @@ async fn pollers_get_their_turns_however_long_the_holds_are() {
                 let spinning = keeper.spin_mutex(NAME).layout(layout);
                 for _ in 0..3 {
                     sleep(hold * 2).await;
-                    let turn = spinning.clone().wait(secs(40) + hold * 200).lock().await;
+                    let turn = spinning.clone().max_wait(secs(40) + hold * 200).lock().await;
                     assert!(
                         turn.is_ok(),
                         "{layout:?} {processes} {tasks} {polls} {hold:?}: {turn:?}"

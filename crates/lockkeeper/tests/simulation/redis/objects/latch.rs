@@ -90,7 +90,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
 async fn a_last_check_without_time_left_is_no_outage() {
     let (bed, limit, began) = (bed(), secs(2), Instant::now());
     let latch = bed.client().latch("java");
-    let waiting = waiting_for_a_peer(&bed, latch.clone().limit(limit)).await;
+    let waiting = waiting_for_a_peer(&bed, latch.clone().max_wait(limit)).await;
     let held = bed.network.on(operations("java")).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply.
     sleep_until(began + limit - ms(100)).await;
@@ -99,7 +99,7 @@ async fn a_last_check_without_time_left_is_no_outage() {
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!((held.times_fired(), began.elapsed()), (1, limit));
     // A longer silence is reported as unreachable.
-    let (ended, took) = timed(latch.limit(ms(600)).wait()).await;
+    let (ended, took) = timed(latch.max_wait(ms(600)).wait()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
     assert_eq!(took, ms(600));
 }

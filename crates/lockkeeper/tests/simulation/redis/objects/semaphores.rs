@@ -90,10 +90,13 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     let (bed, zero) = (bed(), Duration::ZERO);
     let (leased, plain) = both_with(&bed, 1).await;
     let slow = bed.network.on(Matcher::requests()).delay_replies(secs(1));
-    let permit = leased.clone().wait(zero).acquire().await.unwrap();
-    plain.wait(zero).acquire(1).await.unwrap();
-    assert_eq!(bed.client().latch("open").limit(zero).wait().await, Ok(LatchEnd::Open));
-    let refused = bed.client().semaphore("leased").wait(zero).acquire().await;
+    let permit = leased.clone().max_wait(zero).acquire().await.unwrap();
+    plain.max_wait(zero).acquire(1).await.unwrap();
+    assert_eq!(
+        bed.client().latch("open").max_wait(zero).wait().await,
+        Ok(LatchEnd::Open)
+    );
+    let refused = bed.client().semaphore("leased").max_wait(zero).acquire().await;
     assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
     assert_eq!(slow.times_fired(), 4);
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));

@@ -22,12 +22,12 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     let (healthy, frozen) = (bed(), bed());
     let both = a_and_b(&healthy, &frozen);
     frozen.network.freeze(0);
-    let (ended, took) = timed(both.clone().wait(secs(1)).lock()).await;
+    let (ended, took) = timed(both.clone().max_wait(secs(1)).lock()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
     assert_eq!(took, secs(1));
     healthy.nothing_left().await;
 
-    let waiting = spawn(async move { both.wait(PATIENT).lock().await });
+    let waiting = spawn(async move { both.max_wait(PATIENT).lock().await });
     until("the first member", || healthy.server().exists("a")).await;
     until("its release", || !healthy.server().exists("a")).await;
     frozen.network.thaw(0);
@@ -44,7 +44,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
 #[test(paused)]
 async fn a_short_wait_outlasts_a_shorter_outage() {
     let bed = bed();
-    let both = bed.client().multi_mutex(["a", "b"]).wait(ms(400));
+    let both = bed.client().multi_mutex(["a", "b"]).max_wait(ms(400));
     bed.network.stop(0);
     let waiting = spawn(async move { both.lock().await });
     sleep(ms(20)).await;
@@ -59,10 +59,10 @@ async fn a_wait_that_barely_outlasts_its_first_attempts_reports_the_outage() {
     let (client, wait) = (bed.client_within(secs(1)), ms(1_050));
     let (both, either) = (client.multi_mutex(["a", "b"]), client.any_mutex(["a", "b"]));
     bed.network.freeze(0);
-    let (all, took) = timed(both.wait(wait).lock()).await;
+    let (all, took) = timed(both.max_wait(wait).lock()).await;
     assert!(matches!(all, Err(Error::Unreachable { .. })), "{all:?}");
     assert_eq!(took, wait);
-    let any = either.wait(wait).lock().await;
+    let any = either.max_wait(wait).lock().await;
     assert!(matches!(any, Err(Error::Unreachable { .. })), "{any:?}");
 }
 
@@ -87,7 +87,7 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     let both = MultiLock::new()
         .mutex(short)
         .mutex(far.client().mutex("slow"))
-        .wait(wait);
+        .max_wait(wait);
     let held_back = far.network.on(acquires("slow")).hold_replies();
     let locking = both.clone();
     let call = spawn(async move { locking.lock().await.map(|guard| guard.state()) });
@@ -109,7 +109,7 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
     let (short, slow) = (near.client().mutex("a").lease(Lease::fixed(secs(1))), far.client());
     let whole = short.lock().await.unwrap().remaining();
     slow.link.set_latency(ms(150));
-    let both = MultiLock::new().mutex(short).mutex(slow.mutex("b")).wait(wait);
+    let both = MultiLock::new().mutex(short).mutex(slow.mutex("b")).max_wait(wait);
     assert_eq!(soon("both", both.lock()).await.unwrap().remaining(), whole);
 }
 
@@ -135,7 +135,7 @@ async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
     let client = bed.client();
     client.link.set_latency(ms(150));
     let set = client.multi_mutex(&["a", "b"][..count]).max_hold(ms(500));
-    assert_eq!(set.wait(secs(10)).lock().await.unwrap().state(), HoldState::Held);
+    assert_eq!(set.max_wait(secs(10)).lock().await.unwrap().state(), HoldState::Held);
 }
 
 #[test(paused)]
@@ -235,9 +235,9 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let _held = bed.client().multi_mutex(&names[1..]).lock().await.unwrap();
     let ids = bed.client().any_mutex(&names);
     bed.network.freeze(0);
-    let patient = ids.clone().wait(PATIENT);
+    let patient = ids.clone().max_wait(PATIENT);
     let waiting = spawn(async move { patient.lock().await });
-    let (ended, took) = timed(ids.clone().wait(secs(1)).lock()).await;
+    let (ended, took) = timed(ids.clone().max_wait(secs(1)).lock()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
     assert_eq!(took, secs(1));
     let tried = ids.try_lock().await;
@@ -270,7 +270,7 @@ async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
     let (busy, dead) = (bed(), bed());
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _refusing = dead.network.on(Matcher::any()).refuse_connections();
-    let result = a_and_b(&busy, &dead).wait(wait).lock().await;
+    let result = a_and_b(&busy, &dead).max_wait(wait).lock().await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
@@ -279,7 +279,7 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
     let (busy, slow) = (bed(), bed());
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _late = slow.network.on(acquires("b")).delay_replies(ms(200));
-    let result = a_and_b(&busy, &slow).wait(ms(100)).lock().await;
+    let result = a_and_b(&busy, &slow).max_wait(ms(100)).lock().await;
     assert!(
         matches!(&result, Err(Error::TimedOut { name, .. }) if name == "a"),
         "{result:?}"
@@ -291,6 +291,6 @@ async fn a_wait_that_ends_during_a_retry_may_have_had_an_effect() {
     let (near, far) = (bed(), bed());
     let _refused = far.network.on(acquires("b")).nth(1).refuse_connections();
     far.network.set_latency(ms(100));
-    let error = a_and_b(&near, &far).wait(ms(150)).lock().await.unwrap_err();
+    let error = a_and_b(&near, &far).max_wait(ms(150)).lock().await.unwrap_err();
     assert_eq!(error.effect(), lockkeeper::Effect::Possible, "{error:?}");
 }

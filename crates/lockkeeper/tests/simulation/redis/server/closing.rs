@@ -85,12 +85,17 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
     bed.network.stop(0);
     let waited = unreachable_after(async {
         match kind {
-            "mutex" => client.mutex("seat").wait(wait).lock().await.map(drop),
-            "fair" => client.fair_mutex("seat").wait(wait).lock().await.map(drop),
-            "write" => client.rwlock("seat").wait(wait).write().await.map(drop),
-            "read" => client.rwlock("seat").wait(wait).read().await.map(drop),
-            "permit" => client.semaphore("seat").wait(wait).acquire().await.map(drop),
-            _ => client.multi_mutex(["seat", "row"]).wait(wait).lock().await.map(drop),
+            "mutex" => client.mutex("seat").max_wait(wait).lock().await.map(drop),
+            "fair" => client.fair_mutex("seat").max_wait(wait).lock().await.map(drop),
+            "write" => client.rwlock("seat").max_wait(wait).write().await.map(drop),
+            "read" => client.rwlock("seat").max_wait(wait).read().await.map(drop),
+            "permit" => client.semaphore("seat").max_wait(wait).acquire().await.map(drop),
+            _ => client
+                .multi_mutex(["seat", "row"])
+                .max_wait(wait)
+                .lock()
+                .await
+                .map(drop),
         }
     })
     .await;
@@ -105,7 +110,7 @@ async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     let bed = Bed::new(Layout::Redisson);
     let (client, other) = (bed.client(), bed.client());
     let held = other.fair_mutex("seat").lock().await.unwrap();
-    let waiting = locking(&client.fair_mutex("seat").wait(secs(2)));
+    let waiting = locking(&client.fair_mutex("seat").max_wait(secs(2)));
     bed.somebody_listens("seat").await;
     assert_eq!(bed.server().inspect("seat").waiting.len(), 1);
     bed.network.freeze(0);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Layout, Lease, Unlocked};
+use lockkeeper::{Error, InvalidInput, Layout, Lease, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use crate::fixture::{Bed, LAYOUTS, acquires, ms, secs};
@@ -13,7 +13,13 @@ const DAY: Duration = secs(24 * 60 * 60);
 fn assert_no_lease<T>(outcome: Result<T, Error>, duration: Duration) {
     let outcome = outcome.map(drop);
     assert!(
-        matches!(outcome, Err(Error::Invalid { what: "lease", .. })),
+        matches!(
+            outcome,
+            Err(Error::Invalid {
+                what: InvalidInput::Lease,
+                ..
+            })
+        ),
         "{duration:?}: {outcome:?}"
     );
 }

@@ -41,9 +41,9 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
     let bed = Bed::new(layout);
     let (client, holder) = (bed.client_within(limit), bed.client());
     let guard = holder.mutex("held").lease(Lease::fixed(secs(60))).lock().await.unwrap();
-    let mutex = |name: &str| client.mutex(name).wait(budget);
+    let mutex = |name: &str| client.mutex(name).max_wait(budget);
     let (held, free, tried) = (mutex("held"), mutex("free"), mutex("tried"));
-    let zero = mutex("zero").wait(Duration::ZERO);
+    let zero = mutex("zero").max_wait(Duration::ZERO);
     let polled = mutex("polled").polling(Polling::every(ms(40)));
     let ((waited, took), (free, polled, tried, zero)) = tokio::join!(timed(held.lock()), async {
         bed.somebody_listens("held").await;
@@ -79,7 +79,7 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let _guard = holder.mutex("polled").lock().await.unwrap();
     waiter.link.on(acquires("polled")).delay_replies(ms(50));
     let polling = Polling::every(ms(10)).growing(2.0, secs(1));
-    let mutex = waiter.mutex("polled").polling(polling).wait(ms(700));
+    let mutex = waiter.mutex("polled").polling(polling).max_wait(ms(700));
     assert_eq!(times_out_after(mutex.lock()).await, ms(700));
     assert_eq!(waiter.traffic("polled")[0], 6);
 }
@@ -110,7 +110,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let (bed, limit, wait) = (Bed::new(layout), ms(200), ms(400));
     let (client, other) = (bed.client_within(limit), bed.client());
     let held = other.mutex("typed").lock().await.unwrap();
-    let mutex = client.mutex("typed").wait(wait);
+    let mutex = client.mutex("typed").max_wait(wait);
     let busy = mutex.try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     assert_eq!(times_out_after(mutex.lock()).await, wait);

@@ -36,7 +36,7 @@ async fn a_lasting_refusal_is_reported_at_once_and_never_repeated(refusal: Refus
         .await
         .unwrap();
     let refusing = client.link.on(acquires("denied")).refuse(refusal);
-    let mutex = client.mutex("denied").wait(secs(5));
+    let mutex = client.mutex("denied").max_wait(secs(5));
     for (outcome, took) in [timed(mutex.try_lock()).await, timed(mutex.lock()).await] {
         assert_refused(outcome, refusal);
         assert_eq!(took, ROUND_TRIP);
@@ -55,7 +55,7 @@ async fn a_passing_refusal_is_waited_for(refusal: Refusal) {
     let client = bed.client();
     let held = client.mutex("held").lock().await.unwrap();
     let refusing = client.link.on(Matcher::requests()).refuse(refusal);
-    let (outcome, took) = timed(client.mutex("short").wait(ms(400)).lock()).await;
+    let (outcome, took) = timed(client.mutex("short").max_wait(ms(400)).lock()).await;
     assert_refused(outcome, refusal);
     assert_eq!(took, ms(400));
     let [attempts, ..] = client.traffic("short");

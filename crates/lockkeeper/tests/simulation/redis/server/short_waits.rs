@@ -16,15 +16,15 @@ const OBJECTS: [&str; 9] = [
 /// Waits for an object that is free.
 async fn wait_for(object: &str, keeper: &Keeper, wait: Duration) -> Result<(), Error> {
     match object {
-        "mutex" => keeper.mutex("a").wait(wait).lock().await.map(drop),
-        "plain" => (keeper.mutex("a").layout(Layout::Plain).wait(wait).lock().await).map(drop),
-        "fair" => keeper.fair_mutex("a").wait(wait).lock().await.map(drop),
-        "several" => keeper.multi_mutex(["a", "b"]).wait(wait).lock().await.map(drop),
-        "reader" => keeper.rwlock("a").wait(wait).read().await.map(drop),
-        "writer" => keeper.rwlock("a").wait(wait).write().await.map(drop),
-        "permit" => keeper.semaphore("a").wait(wait).acquire().await.map(drop),
-        "leader" => keeper.election("a").wait(wait).campaign().await.map(drop),
-        _ => keeper.latch("a").limit(wait).wait().await.map(drop),
+        "mutex" => keeper.mutex("a").max_wait(wait).lock().await.map(drop),
+        "plain" => (keeper.mutex("a").layout(Layout::Plain).max_wait(wait).lock().await).map(drop),
+        "fair" => keeper.fair_mutex("a").max_wait(wait).lock().await.map(drop),
+        "several" => keeper.multi_mutex(["a", "b"]).max_wait(wait).lock().await.map(drop),
+        "reader" => keeper.rwlock("a").max_wait(wait).read().await.map(drop),
+        "writer" => keeper.rwlock("a").max_wait(wait).write().await.map(drop),
+        "permit" => keeper.semaphore("a").max_wait(wait).acquire().await.map(drop),
+        "leader" => keeper.election("a").max_wait(wait).campaign().await.map(drop),
+        _ => keeper.latch("a").max_wait(wait).wait().await.map(drop),
     }
 }
 
@@ -46,7 +46,7 @@ async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
     let (bed, (silence, is_outage), wait) = (Bed::new(Layout::Redisson), row, secs(5));
     let (client, holder) = (bed.client(), bed.client());
     let _held = holder.mutex("a").lock().await.unwrap();
-    let mutex = client.mutex("a").polling(Polling::every(ms(50))).wait(wait);
+    let mutex = client.mutex("a").polling(Polling::every(ms(50))).max_wait(wait);
     let (ended, ()) = tokio::join!(mutex.lock(), async {
         sleep(wait - ms(silence)).await;
         bed.network.freeze(0);
@@ -65,7 +65,10 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
     let behind = async |name| {
-        let (first, second) = (client.mutex(name).wait(secs(1)), client.mutex(name).wait(ms(600)));
+        let (first, second) = (
+            client.mutex(name).max_wait(secs(1)),
+            client.mutex(name).max_wait(ms(600)),
+        );
         tokio::join!(biased; first.lock(), second.lock()).1.unwrap_err()
     };
     let refusing = client

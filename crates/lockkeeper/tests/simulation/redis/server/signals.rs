@@ -64,7 +64,7 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let guard = holder.mutex("poison").lock().await.unwrap();
     let stuck = waiter.link.on(subscriptions()).black_hole();
     let mutex = waiter.mutex("poison");
-    assert_eq!(times_out_after(mutex.clone().wait(ms(500)).lock()).await, ms(500));
+    assert_eq!(times_out_after(mutex.clone().max_wait(ms(500)).lock()).await, ms(500));
     assert!(stuck.times_fired() > 0);
     stuck.remove();
     let turns = Vec::from_iter((0..30).map(|_| {
@@ -111,7 +111,7 @@ async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
     let lock = async |name| holder.mutex(name).lock().await.unwrap();
     let (_given_up, first, second) = (lock("given-up").await, lock("first").await, lock("second").await);
     let waiting = ["first", "second"].map(|name| locking(&waiter.mutex(name)));
-    let brief = waiter.mutex("given-up").wait(ms(30));
+    let brief = waiter.mutex("given-up").max_wait(ms(30));
     assert_eq!(times_out_after(brief.lock()).await, ms(30));
     for (guard, waiting) in [first, second].into_iter().zip(waiting) {
         assert!(!waiting.is_finished());
@@ -128,7 +128,7 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let (holder, waiter) = (bed.client(), bed.client());
     let guard = holder.mutex("stale").lock().await.unwrap();
     let mutex = waiter.mutex("stale");
-    assert_eq!(times_out_after(mutex.clone().wait(ms(200)).lock()).await, ms(200));
+    assert_eq!(times_out_after(mutex.clone().max_wait(ms(200)).lock()).await, ms(200));
     sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
     bed.nothing_left().await;

@@ -48,7 +48,10 @@ async fn long_after_an_outage() {
     let client = impatient_client(&bed);
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(3)));
     client.link.partition();
-    assert_eq!(unreachable_after(mutex.clone().wait(ms(1_500)).lock()).await, ms(1_500));
+    assert_eq!(
+        unreachable_after(mutex.clone().max_wait(ms(1_500)).lock()).await,
+        ms(1_500)
+    );
     client.link.heal();
     sleep(PATIENCE).await;
     client.link.partition();

@@ -72,12 +72,12 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     servers().for_each(RedisServer::kill);
     let vault = Vault::new("first");
     let keeper = vault.builder().connect_lazy(url).unwrap();
-    let error = keeper.mutex("job").wait(BRIEFLY).lock().await.unwrap_err();
+    let error = keeper.mutex("job").max_wait(BRIEFLY).lock().await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
 
     // A restarted server lacks the user at first, and a refusal would end the wait.
     vault.set("fail");
-    let mutex = keeper.mutex("job").wait(SOON);
+    let mutex = keeper.mutex("job").max_wait(SOON);
     let (guard, ()) = tokio::join!(mutex.lock(), async {
         servers().for_each(RedisServer::restart_empty);
         vault.rotate(masters, "first").await;
@@ -93,15 +93,15 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
 
     vault.rotate(masters, "second").await;
     // An attempt to connect may have been under way with the old password.
-    let other = keeper.mutex("{job}:other").wait(SOON);
+    let other = keeper.mutex("{job}:other").max_wait(SOON);
     drop(wait_until("a new connection", SOON, async || other.lock().await).await);
-    let peer = vault.builder().connect_lazy(url).unwrap().mutex("job").wait(SOON);
+    let peer = vault.builder().connect_lazy(url).unwrap().mutex("job").max_wait(SOON);
     assert!(matches!(peer.try_lock().await, Err(Error::Busy { .. })));
     let (next, unlocked) = tokio::join!(peer.lock(), guard.unlock());
     assert!(next.is_ok() && unlocked.is_ok(), "{next:?} {unlocked:?}");
 
     let refused = Vault::new("first").builder().connect_lazy(url).unwrap();
-    let error = refused.mutex("job").wait(SOON).lock().await.unwrap_err();
+    let error = refused.mutex("job").max_wait(SOON).lock().await.unwrap_err();
     assert!(
         !error.is_retryable() && error.to_string().contains("permission"),
         "{error:?}"
@@ -153,7 +153,7 @@ fn the_blocking_keeper() {
     assert!(
         keeper
             .mutex("job")
-            .wait(BRIEFLY)
+            .max_wait(BRIEFLY)
             .blocking_lock()
             .unwrap_err()
             .is_unreachable()
@@ -161,7 +161,7 @@ fn the_blocking_keeper() {
     server.restart_empty();
     keeper
         .mutex("job")
-        .wait(SOON)
+        .max_wait(SOON)
         .blocking_lock()
         .unwrap()
         .unlock()
@@ -192,7 +192,7 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
     }
     vault.set("right");
     lazy.mutex("job")
-        .wait(SOON)
+        .max_wait(SOON)
         .lock()
         .await
         .unwrap()
@@ -236,7 +236,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
 
     // A waiter makes the keeper's thread open the signal connection.
     blocks.store(true, Ordering::SeqCst);
-    let _waiter = spawn(async move { keeper.mutex("{job}:busy").wait(HOUR).lock().await });
+    let _waiter = spawn(async move { keeper.mutex("{job}:busy").max_wait(HOUR).lock().await });
     wait_until("the function blocks", SOON, async || !blocks.load(Ordering::SeqCst)).await;
     clock.until_renewed(|| guard.remaining()).await;
 }
@@ -252,7 +252,7 @@ async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
         std::future::ready(Ok(Credentials::password(passwords[node.unwrap()])))
     });
     let keeper = builder.connect(&url).await.unwrap();
-    let _guard = keeper.mutex("job").wait(SOON).lock().await.unwrap();
+    let _guard = keeper.mutex("job").max_wait(SOON).lock().await.unwrap();
     for server in &servers {
         wait_until("the lock on a node", SOON, async || {
             server.query::<bool>(cmd("EXISTS").arg("job")).await
@@ -266,7 +266,7 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
     let server = RedisServer::builder().password("hunter2").start();
     let client = redis::Client::open(server.url_for_db(3)).unwrap();
     let keeper = Keeper::builder().connect_client(&client, "").await.unwrap();
-    let _guard = keeper.mutex("job").wait(SOON).lock().await.unwrap();
+    let _guard = keeper.mutex("job").max_wait(SOON).lock().await.unwrap();
     let mut connection = server.connection_for_db(3).await;
     let is_there: bool = cmd("EXISTS").arg("job").query_async(&mut connection).await.unwrap();
     assert!(is_there);

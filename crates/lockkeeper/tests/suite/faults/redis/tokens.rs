@@ -122,7 +122,7 @@ async fn keepers_agree_on_the_clock_key_without_a_probe() {
     free.multi_mutex(names).lock().await.unwrap().unlock().await.unwrap();
     let mark = put_clock_ahead(&server, CLOCK_KEY).await;
     let guard = confined.multi_mutex(names).lock().await.unwrap();
-    assert!(guard.tokens().all(|(_, token)| token.get() > mark));
+    assert!(guard.tokens().all(|(_, token)| token.unwrap().get() > mark));
 }
 
 #[test(wire)]

@@ -62,7 +62,7 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
     let guard = other.fair_mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for _ in 0..count {
-        let (mutex, inside) = (keeper.fair_mutex("hot").wait(PATIENCE * 2), inside.clone());
+        let (mutex, inside) = (keeper.fair_mutex("hot").max_wait(PATIENCE * 2), inside.clone());
         waiters.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             inside.write().await;
@@ -105,14 +105,14 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store).await;
     let guard = other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
-    let (lock, writer) = (keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
+    let (lock, writer) = (keeper.rwlock("hot").max_wait(PATIENCE * 2), inside.clone());
     waiters.spawn(async move {
         let _guard = lock.write().await.unwrap();
         writer.write().await;
     });
     has_waiters(&other, 1).await;
     for _ in 1..CALLERS {
-        let (lock, inside) = (keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
+        let (lock, inside) = (keeper.rwlock("hot").max_wait(PATIENCE * 2), inside.clone());
         waiters.spawn(async move {
             let _guard = lock.read().await.unwrap();
             inside.read().await;
@@ -179,7 +179,7 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
     let jammed = keeper
         .mutex("jammed")
         .lease(Lease::renewed(Duration::from_secs(12)))
-        .wait(PATIENCE);
+        .max_wait(PATIENCE);
     tokio::select! {
         result = jammed.lock() => panic!("{result:?}"),
         () = async { next_heartbeat().await; next_heartbeat().await } => {}

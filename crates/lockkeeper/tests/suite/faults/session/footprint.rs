@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::PATIENCE;
-use crate::fixture::{SessionStore, Site};
+use crate::fixture::{SessionStore, Site, Started};
 
 /// A site on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
 async fn lazy_site() -> (Site, Client) {

@@ -73,7 +73,7 @@ async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
     let first = holder
         .mutex("a")
         .lease(Lease::renewed(Duration::from_secs(5)))
-        .wait(PATIENCE)
+        .max_wait(PATIENCE)
         .lock()
         .await
         .unwrap();
@@ -132,7 +132,7 @@ async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (S
         let first = holder
             .mutex("a")
             .lease(Lease::renewed(session_timeout))
-            .wait(PATIENCE)
+            .max_wait(PATIENCE)
             .lock()
             .await
             .unwrap();
@@ -168,7 +168,7 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     ensemble.kill(2);
     for name in ["a", "free"] {
         is_outage(other.mutex(name).try_lock().await);
-        is_outage(other.mutex(name).wait(Duration::from_secs(1)).lock().await);
+        is_outage(other.mutex(name).max_wait(Duration::from_secs(1)).lock().await);
     }
     (0..3).for_each(|member| ensemble.kill(member));
     for member in 0..3 {
@@ -179,7 +179,7 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     wait_until("an answer", PATIENCE, is_busy).await;
     let token = first.token();
     first.unlock().await.unwrap();
-    assert!(other.mutex("a").wait(PATIENCE).lock().await.unwrap().token() > token);
+    assert!(other.mutex("a").max_wait(PATIENCE).lock().await.unwrap().token() > token);
     // The attempts without an answer have left nothing.
-    drop(holder.mutex("free").wait(PATIENCE).lock().await.unwrap());
+    drop(holder.mutex("free").max_wait(PATIENCE).lock().await.unwrap());
 }

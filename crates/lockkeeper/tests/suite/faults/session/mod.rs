@@ -32,7 +32,7 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
 /// Like [`enqueue`], in the session of another lease.
 async fn enqueue_for(keeper: &Keeper, name: &str, lease: Lease) -> JoinHandle<Result<MutexGuard, Error>> {
     let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
-    let (before, mutex) = (waiters().await, keeper.mutex(name).lease(lease).wait(PATIENCE));
+    let (before, mutex) = (waiters().await, keeper.mutex(name).lease(lease).max_wait(PATIENCE));
     let waiter = tokio::spawn(async move { mutex.lock().await });
     wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
     waiter

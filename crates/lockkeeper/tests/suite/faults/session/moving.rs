@@ -27,14 +27,14 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Sessi
             .iter()
             .flatten()
             .map(|keeper| keeper.as_ref().unwrap().mutex("order"));
-        let all = mutexes.fold(MultiLock::new(), MultiLock::mutex).wait(PATIENCE);
+        let all = mutexes.fold(MultiLock::new(), MultiLock::mutex).max_wait(PATIENCE);
         for _ in 0..20 {
             let guard = all.lock().await.unwrap();
             let count = row.lock().unwrap().count;
             // A second holder would have time to get in.
             redis.keys().await;
             let mut row = row.lock().unwrap();
-            let mut tokens = guard.tokens().map(|(_, token)| token);
+            let mut tokens = guard.tokens().map(|(_, token)| token.unwrap());
             for (fence, url) in row.fences.iter_mut().zip(urls) {
                 let token = url.and_then(|_| tokens.next());
                 assert!(token.is_none() || token > *fence);

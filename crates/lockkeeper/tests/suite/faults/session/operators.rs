@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
 
 use super::{PATIENCE, enqueue};
-use crate::fixture::{SessionStore, Site};
+use crate::fixture::{SessionStore, Site, Started};
 
 /// No renewal is due during a test.
 const LONG: Duration = Duration::from_secs(3_600);
@@ -27,8 +27,8 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();
     let holds = [
-        ("watched", watched.handle()),
-        ("fixed", fixed.handle()),
+        ("watched", watched.handle().into()),
+        ("fixed", fixed.handle().into()),
         ("m2", multi.handle()),
         ("read", reader.handle()),
         ("permit", permit.handle()),
@@ -43,7 +43,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     // The other members stay held until the work has stopped.
     assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_contention());
     assert_eq!(multi.unlock().await.ok(), None);
-    drop(operator.mutex("m1").wait(PATIENCE).lock().await.unwrap());
+    drop(operator.mutex("m1").max_wait(PATIENCE).lock().await.unwrap());
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
     assert_eq!(spared.state(), HoldState::Held);

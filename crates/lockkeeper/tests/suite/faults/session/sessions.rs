@@ -8,7 +8,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
 use super::{PATIENCE, has_waiters};
-use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
+use crate::fixture::{HOUR, LASTING, SessionStore, Site, Started, spawn};
 
 #[test(multi_thread, timed = SessionStore::ALL)]
 async fn a_run_whose_session_expires_keeps_its_period(store: SessionStore) {
@@ -39,7 +39,7 @@ async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) 
     let long = holder.mutex("long").lease(Lease::renewed(HOUR)).lock().await.unwrap();
     let short = holder.mutex("short").lease(Lease::renewed(lease)).lock().await.unwrap();
     site.relay.hold();
-    let next = other.mutex("short").wait(lease + Duration::from_secs(2));
+    let next = other.mutex("short").max_wait(lease + Duration::from_secs(2));
     let _next = next.lock().await.unwrap();
     assert!(matches!(short.state(), HoldState::Lost(_)), "two holders");
     assert_eq!(long.state(), HoldState::Held);
@@ -55,7 +55,7 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     let mutex = keeper
         .mutex("a")
         .lease(Lease::renewed(HOUR))
-        .wait(Duration::from_secs(14));
+        .max_wait(Duration::from_secs(14));
     let waiter = spawn(async move { mutex.lock().await });
     has_waiters(&holder, "a", 1).await;
     // The waiter has then set its watch, and sends no further request by itself.
@@ -87,7 +87,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore
     let site = Site::on(store).await;
     let keeper = site.relayed(LASTING).await;
     site.relay.hold();
-    let waited = keeper.mutex("a").wait(Duration::from_millis(600)).lock().await;
+    let waited = keeper.mutex("a").max_wait(Duration::from_millis(600)).lock().await;
     let (message, address) = (waited.unwrap_err().to_string(), site.relay.address().to_string());
     assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }

@@ -76,13 +76,13 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let started = Instant::now();
     let wait = Duration::from_millis(300);
-    let error = keeper.mutex(&name).wait(wait).lock().await.unwrap_err();
+    let error = keeper.mutex(&name).max_wait(wait).lock().await.unwrap_err();
     assert!(!error.is_contention(), "{error:?}");
     assert!(started.elapsed() < wait + Duration::from_secs(2));
     cluster.takes_over(0).await;
     let guard = soon("the lock on the new master", async {
         loop {
-            match keeper.mutex(&name).wait(SOON).lock().await {
+            match keeper.mutex(&name).max_wait(SOON).lock().await {
                 Ok(guard) => return guard,
                 Err(error) => assert!(error.is_retryable(), "{error:?}"),
             }
@@ -118,7 +118,7 @@ async fn a_shard_that_is_down_fails_alone() {
     cluster.master(0).kill();
     let error = keeper
         .mutex(format!("{{{}}}:2", names[0]))
-        .wait(Duration::from_millis(500))
+        .max_wait(Duration::from_millis(500))
         .lock()
         .await
         .unwrap_err();

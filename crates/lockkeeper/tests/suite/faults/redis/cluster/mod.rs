@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, Refusal, RwLockReadGuard, Unlocked};
+use lockkeeper::{Error, HoldState, InvalidInput, Keeper, LatchEnd, Lease, Refusal, RwLockReadGuard, Unlocked};
 use lockkeeper_testkit::{RedisCluster, RedisServer, real_time, wait_until};
 use redis::cmd;
 
@@ -328,7 +328,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
             matches!(
                 Keeper::connect(bad).await,
                 Err(Error::Invalid {
-                    what: "configuration",
+                    what: InvalidInput::Configuration,
                     ..
                 })
             ),

@@ -75,6 +75,7 @@ async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
                 for _ in 0..3 {
                     tokio::task::yield_now().await;
                 }
+                Ok::<_, lockkeeper::Error>(())
             });
             drop(dropped_after(times, work).await);
         }

@@ -76,7 +76,7 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
 fn the_end_of_a_runtime_frees_without_panic_or_hang() {
     let server = RedisServer::start();
     let other = Keeper::blocking_connect(&server.url()).unwrap();
-    let other = other.mutex("runtime").wait(SOON);
+    let other = other.mutex("runtime").max_wait(SOON);
     for (how, end) in ends_of_runtimes() {
         let ending = runtime();
         let guard_of_task = ending.block_on(hold_in_a_task(&server.url()));

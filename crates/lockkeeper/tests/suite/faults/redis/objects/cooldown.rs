@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lockkeeper::redis::scripts;
-use lockkeeper::{Keeper, Layout, MutexGuard, Unlocked};
+use lockkeeper::{JobGuard, Keeper, Layout, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
-use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon};
+use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, Started, soon};
 
 const LEAST: Duration = HOUR;
 
@@ -26,7 +26,7 @@ async fn assert_cooldown(bed: &Bed, keeper: &Keeper, name: &str) {
     bed.every_key_ends().await;
 }
 
-async fn start(bed: &Bed, name: &str) -> (MutexGuard, Keeper) {
+async fn start(bed: &Bed, name: &str) -> (JobGuard, Keeper) {
     let keeper = bed.behind_proxy().await;
     let job = keeper
         .job_lock(name)

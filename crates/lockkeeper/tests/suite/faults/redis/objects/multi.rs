@@ -34,10 +34,10 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
     let _slow = bed.proxy().on(Matcher::any()).delay_requests(Duration::from_millis(2));
-    let guard = soon("an attempt", several(&keeper).wait(Duration::ZERO).lock())
+    let guard = soon("an attempt", several(&keeper).max_wait(Duration::ZERO).lock())
         .await
         .unwrap();
-    let error = soon("an attempt", several(&keeper).wait(Duration::ZERO).lock())
+    let error = soon("an attempt", several(&keeper).max_wait(Duration::ZERO).lock())
         .await
         .unwrap_err();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");

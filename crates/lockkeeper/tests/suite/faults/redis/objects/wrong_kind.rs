@@ -45,9 +45,12 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
         for refused in [
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
-            soon("a wait", mutex.clone().wait(HOUR).lock()).await.map(drop),
+            soon("a wait", mutex.clone().max_wait(HOUR).lock()).await.map(drop),
         ] {
-            let Err(Error::WrongKind { name, wanted, found }) = refused else {
+            let Err(Error::WrongKind {
+                name, wanted, found, ..
+            }) = refused
+            else {
                 panic!("{maker:?}: {refused:?}")
             };
             assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
@@ -111,7 +114,7 @@ async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     let twin = keeper.mutex("shared").layout(other_layout);
     for refused in [
         twin.try_lock().await,
-        soon("a refusal", twin.clone().wait(HOUR).lock()).await,
+        soon("a refusal", twin.clone().max_wait(HOUR).lock()).await,
     ] {
         assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
     }

@@ -52,7 +52,7 @@ async fn a_frozen_leader_finds_itself_deposed() {
     let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
     let term: u64 = worker.ask("campaign jobs old 800").await.parse().unwrap();
     worker.0.freeze();
-    let election = keeper.election("jobs").candidate("new").wait(SOON);
+    let election = keeper.election("jobs").candidate("new").max_wait(SOON);
     let next = election.lease(Lease::renewed(ms(5_000))).campaign().await.unwrap();
     assert!(next.token().get() > term);
     worker.0.thaw();

@@ -5,7 +5,7 @@ use lockkeeper_testkit::RedisServer;
 use redis::cmd;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, LAYOUTS};
+use crate::fixture::{Bed, LAYOUTS, Started};
 
 const MINUTE_MS: i64 = 60_000;
 

@@ -107,7 +107,7 @@ async fn both_take_turns_and_never_meet() {
             }
         }));
         let keeper = bed.behind_proxy().await;
-        let mutex = bed.mutex(&keeper, "a").wait(ms(60_000));
+        let mutex = bed.mutex(&keeper, "a").max_wait(ms(60_000));
         let counter = Arc::clone(&counter);
         tasks.push(spawn(async move {
             for _ in 0..TURNS {

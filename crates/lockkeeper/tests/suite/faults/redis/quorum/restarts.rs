@@ -20,7 +20,7 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     let mutex = second.mutex("a").lease(Lease::fixed(HOUR));
     let counts_in = wait_until("a node that abstains", SOON, async || match mutex.try_lock().await {
         Err(Error::NoQuorum { nodes, .. }) => match nodes[1].1 {
-            NodeOutcome::Restarted { counts_in } => Ok(counts_in),
+            NodeOutcome::Restarted { counts_in, .. } => Ok(counts_in),
             _ => Err(nodes),
         },
         other => panic!("two holders at once: {other:?}"),

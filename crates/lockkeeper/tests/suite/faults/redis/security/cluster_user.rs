@@ -50,8 +50,8 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     let url = cluster.url().replace("://", "://app:hunter2@");
     let (holder, waiting) = (Keeper::connect(&url).await?, Keeper::connect(&url).await?);
     let wait = Duration::from_secs(3);
-    let guard = holder.mutex("job").wait(wait).lock().await?;
-    let next = spawn(async move { waiting.mutex("job").wait(wait).lock().await });
+    let guard = holder.mutex("job").max_wait(wait).lock().await?;
+    let next = spawn(async move { waiting.mutex("job").max_wait(wait).lock().await });
     // Wait until the waiter has subscribed or finished.
     let channel = "redisson_lock__channel:{job}";
     let listens = wait_until("a listener", SOON, async || {
@@ -72,7 +72,7 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     let (from, to) = (cluster.master(from), cluster.master(1 - from));
     cluster.begin_move(slot, from, to).await;
     // Both nodes may refuse the script until the migration ends, because some of its keys do not exist.
-    let moved = holder.mutex("moving").wait(Duration::from_millis(300)).lock().await;
+    let moved = holder.mutex("moving").max_wait(Duration::from_millis(300)).lock().await;
     drop(moved);
     for node in [from, to] {
         let _: () = node.query(cmd("CLUSTER").arg("SETSLOT").arg(slot).arg("STABLE")).await;

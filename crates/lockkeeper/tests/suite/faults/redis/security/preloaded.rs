@@ -71,7 +71,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         assert!(stuck.unlock().await.unwrap_err().is_lost());
     }
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let waiting = spawn(async move { other.mutex("a").wait(PATIENCE).lock().await });
+    let waiting = spawn(async move { other.mutex("a").max_wait(PATIENCE).lock().await });
     lockkeeper_testkit::wait_until("a subscriber", PATIENCE, async || {
         let channels = server.pubsub_channels().await;
         if channels.is_empty() { Err(channels) } else { Ok(()) }
@@ -93,7 +93,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
 async fn a_missing_script_error_names_the_remedy() {
     let server = server();
     let keeper = Keeper::connect(&url(&server)).await.unwrap();
-    let error = keeper.mutex("a").wait(PATIENCE).lock().await.unwrap_err();
+    let error = keeper.mutex("a").max_wait(PATIENCE).lock().await.unwrap_err();
     let text = format!("{error} {error:?}");
     let Error::Refused { refusal, effect, .. } = error else {
         panic!("{text}");

@@ -38,13 +38,13 @@ fn good_url(server: &RedisServer, tls: &Certificates) -> String {
 }
 
 /// Connects, expects a TLS error, and returns its fault and message.
-async fn fault_of(url: &str) -> (&'static str, String) {
+async fn fault_of(url: &str) -> (String, String) {
     let error = Keeper::connect(url).await.unwrap_err();
     let shown = format!("{error} {error:?}");
     assert!(!shown.contains(SECRET), "{shown}");
     assert_eq!(error.effect(), Effect::None);
     match error {
-        Error::Tls { fault, detail } => (fault, detail),
+        Error::Tls { fault, detail, .. } => (fault.to_string(), detail),
         other => panic!("{other:?}"),
     }
 }
@@ -63,7 +63,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     let lease = Lease::renewed(HOUR);
     let guard = first.mutex("a").lease(lease).lock().await.unwrap();
 
-    let waiting = tokio::spawn(async move { second.mutex("a").wait(PATIENCE).lock().await });
+    let waiting = tokio::spawn(async move { second.mutex("a").max_wait(PATIENCE).lock().await });
     wait_until("a subscriber", PATIENCE, async || {
         match server.pubsub_channels().await {
             channels if channels.len() == 2 => Ok(()),
@@ -174,7 +174,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
         .unwrap();
     keeper
         .mutex("a")
-        .wait(PATIENCE)
+        .max_wait(PATIENCE)
         .lock()
         .await
         .unwrap()

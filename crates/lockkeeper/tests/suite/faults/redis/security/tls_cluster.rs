@@ -35,7 +35,7 @@ fn url_of(cluster: &RedisCluster, tls: &Certificates, host: &str) -> String {
 async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
     for index in 0..3 {
         let name = name_on(cluster, index).await;
-        let guard = keeper.mutex(&name).wait(PATIENCE).lock().await.unwrap();
+        let guard = keeper.mutex(&name).max_wait(PATIENCE).lock().await.unwrap();
         assert!(
             exists(cluster.master(index), &name).await,
             "{name} is on master {index}"
@@ -57,7 +57,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         let lease = Lease::renewed(HOUR);
         let guard = first.mutex(&name).lease(lease).lock().await.unwrap();
         let waiting = spawn({
-            let mutex = second.mutex(&name).wait(PATIENCE);
+            let mutex = second.mutex(&name).max_wait(PATIENCE);
             async move { mutex.lock().await }
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
@@ -129,7 +129,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
     let error = Keeper::connect(&url).await.unwrap_err();
     let fault = "wrong name";
     assert!(
-        matches!(&error, Error::Tls { fault: found, .. } if *found == fault),
+        matches!(&error, Error::Tls { fault: found, .. } if found.to_string() == fault),
         "{error:?}"
     );
 }
@@ -150,7 +150,7 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(
-            matches!(&error, Error::Tls { fault: found, .. } if *found == fault),
+            matches!(&error, Error::Tls { fault: found, .. } if found.to_string() == fault),
             "{url}: {error:?}"
         );
     }

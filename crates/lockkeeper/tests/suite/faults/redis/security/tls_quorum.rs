@@ -38,7 +38,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     let guard = first.mutex("name").lease(lease).lock().await.unwrap();
     assert!(matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. })));
     let waiting = spawn({
-        let mutex = second.mutex("name").wait(PATIENCE);
+        let mutex = second.mutex("name").max_wait(PATIENCE);
         async move { mutex.lock().await }
     });
     for master in &masters {

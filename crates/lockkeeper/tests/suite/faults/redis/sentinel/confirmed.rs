@@ -19,7 +19,7 @@ async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
 }
 
 fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
-    matches!(error, Error::Unconfirmed { confirmed, wanted } if (*confirmed, *wanted) == expected)
+    matches!(error, Error::Unconfirmed { confirmed, wanted, .. } if (*confirmed, *wanted) == expected)
 }
 
 /// A grant is on the replicas before its caller has it.
@@ -63,7 +63,7 @@ async fn too_few_confirmations_undo_the_grant() {
     assert!(error.is_retryable() && !error.is_contention());
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
     // A waiting call fails at once too. Its wait is for the lock, not for replicas.
-    let error = soon("a refusal", strict.mutex("name").wait(SOON).lock())
+    let error = soon("a refusal", strict.mutex("name").max_wait(SOON).lock())
         .await
         .unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");

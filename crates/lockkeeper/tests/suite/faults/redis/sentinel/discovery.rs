@@ -133,7 +133,7 @@ async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     })
     .await;
     let taken = group.nodes()[1].calls("evalsha").await;
-    let error = soon("an answer", holder.mutex("free").wait(ms(2500)).lock())
+    let error = soon("an answer", holder.mutex("free").max_wait(ms(2500)).lock())
         .await
         .unwrap_err();
     assert!(

@@ -26,7 +26,7 @@ async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
     let url = group.url().replace("://", "://app:inside@");
     let url = format!("{url}?replicas=1&sentinel-login=app:inside");
     let keeper = Keeper::connect(&url).await?;
-    let mutex = keeper.mutex("name").lease(Lease::fixed(ms(500))).wait(SOON);
+    let mutex = keeper.mutex("name").lease(Lease::fixed(ms(500))).max_wait(SOON);
     let guard = mutex.lock().await?;
     guard.extend(ms(500)).await?;
     guard.unlock().await.map(drop)

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Unlocked};
+use lockkeeper::{Error, InvalidInput, Keeper, Unlocked};
 use lockkeeper_testkit::RedisServer;
 use redis::{Cmd, cmd};
 
-use crate::fixture::soon;
+use crate::fixture::{Started, soon};
 
 const NAME: &str = "n";
 
@@ -106,7 +106,7 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
                             | Error::TimedOut { .. }
                             | Error::BarrierBroken { .. }
                             | Error::Invalid {
-                                what: "number of parties",
+                                what: InvalidInput::Parties,
                                 ..
                             },
                         ) => {}
@@ -147,7 +147,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "inspect": |keeper| keeper.inspect(NAME).await.map(drop);
         "mutex": |keeper| freed(keeper.mutex(NAME).try_lock().await?.unlock().await);
         "fair": |keeper| freed(keeper.fair_mutex(NAME).try_lock().await?.unlock().await);
-        "fair wait": |keeper| freed(keeper.fair_mutex(NAME).wait(Duration::from_millis(30)).lock().await?.unlock().await);
+        "fair wait": |keeper| freed(keeper.fair_mutex(NAME).max_wait(Duration::from_millis(30)).lock().await?.unlock().await);
         "fenced": |keeper| freed(keeper.fenced_mutex(NAME).try_lock().await?.unlock().await);
         "multi": |keeper| freed(keeper.multi_mutex([NAME, "m"]).try_lock().await?.unlock().await);
         "read": |keeper| freed(keeper.rwlock(NAME).try_read().await?.unlock().await);
@@ -158,10 +158,10 @@ fn calls() -> Vec<(&'static str, Make)> {
             Some(guard) => freed(guard.unlock().await),
             None => Ok(()),
         };
-        "barrier": |keeper| keeper.barrier(NAME, 2).limit(Duration::ZERO).wait().await.map(drop);
+        "barrier": |keeper| keeper.barrier(NAME, 2).max_wait(Duration::ZERO).wait().await.map(drop);
         "barrier state": |keeper| keeper.barrier(NAME, 2).waiting().await.map(drop);
         "reset": |keeper| keeper.barrier(NAME, 2).reset().await;
-        "latch": |keeper| keeper.latch(NAME).limit(Duration::ZERO).wait().await.map(drop);
+        "latch": |keeper| keeper.latch(NAME).max_wait(Duration::ZERO).wait().await.map(drop);
         "count down": |keeper| keeper.latch(NAME).count_down().await.map(drop);
         "set count": |keeper| keeper.latch(NAME).try_set_count(1).await.map(drop);
         "permits": |keeper| freed(keeper.semaphore(NAME).try_acquire().await?.unlock().await);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
+use lockkeeper::{Error, InvalidInput, Keeper, Layout, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 use redis::cmd;
 
@@ -83,7 +83,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
             assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         }
         let before: Vec<u8> = bed.ask(cmd("DUMP").arg(key)).await;
-        for refused in [mutex.try_lock().await, mutex.clone().wait(SOON).lock().await] {
+        for refused in [mutex.try_lock().await, mutex.clone().max_wait(SOON).lock().await] {
             assert!(
                 matches!(
                     refused,
@@ -205,12 +205,21 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
         let refused = bed.mutex(&keeper, name).lock().await;
         assert!(
-            matches!(refused, Err(Error::Invalid { what: "name", .. })),
+            matches!(
+                refused,
+                Err(Error::Invalid {
+                    what: InvalidInput::Name,
+                    ..
+                })
+            ),
             "{name:?}: {refused:?}"
         );
         assert!(matches!(
             keeper.inspect(name).await,
-            Err(Error::Invalid { what: "name", .. })
+            Err(Error::Invalid {
+                what: InvalidInput::Name,
+                ..
+            })
         ));
     }
     assert_invalid(

@@ -70,14 +70,14 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let holder = bed.direct().await;
     let held = bed.mutex(&holder, "held").lease(Lease::fixed(Duration::from_secs(60)));
     let guard = held.lock().await.unwrap();
-    let mutex = |name: &str| bed.mutex(&keeper, name).wait(budget);
+    let mutex = |name: &str| bed.mutex(&keeper, name).max_wait(budget);
     let started = Instant::now();
     let waiting = locking(&mutex("held"));
     bed.somebody_listens("held").await;
     let rule = fault.begin(&bed).await;
     let polling = Polling::every(Duration::from_millis(40));
     let (free, tried) = (mutex("free"), mutex("tried"));
-    let (zero, polled) = (mutex("zero").wait(Duration::ZERO), mutex("polled").polling(polling));
+    let (zero, polled) = (mutex("zero").max_wait(Duration::ZERO), mutex("polled").polling(polling));
     let (free, tried, zero, polled) = tokio::join!(
         ends_on_time(budget, free.lock()),
         ends_on_time(limit, tried.try_lock()),
@@ -95,7 +95,7 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
         started.elapsed()
     );
     fault.end(&bed, rule).await;
-    let mutex = bed.mutex(&keeper, "afterwards").wait(SOON);
+    let mutex = bed.mutex(&keeper, "afterwards").max_wait(SOON);
     let again = soon("a call after the fault", mutex.lock())
         .await
         .expect("the same keeper works on");
@@ -119,7 +119,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let started = Instant::now();
     let error = keeper
         .mutex("frozen")
-        .wait(budget)
+        .max_wait(budget)
         .blocking_lock()
         .map(drop)
         .unwrap_err();
@@ -130,7 +130,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     drop(
         keeper
             .mutex("frozen")
-            .wait(SOON)
+            .max_wait(SOON)
             .blocking_lock()
             .expect("the same keeper works on"),
     );
@@ -150,7 +150,7 @@ async fn a_black_hole_without_a_reset_is_found_out() {
         .proxy()
         .on(Matcher::any().when(move |request| request.connection <= connections))
         .black_hole();
-    let call = bed.mutex(&keeper, "found-out").wait(Duration::from_secs(4));
+    let call = bed.mutex(&keeper, "found-out").max_wait(Duration::from_secs(4));
     let found = soon("the lock on a new connection", call.lock())
         .await
         .expect("within its wait");
@@ -186,7 +186,7 @@ async fn a_restart_is_no_storm_of_connections() {
         .map(|(number, keeper)| {
             let mutex = bed
                 .mutex(keeper, &format!("storm{}", number % 4))
-                .wait(Duration::from_secs(20));
+                .max_wait(Duration::from_secs(20));
             spawn(async move {
                 for _ in 0..200 {
                     let guard = mutex.lock().await?;
@@ -220,7 +220,7 @@ async fn a_restart_is_no_storm_of_connections() {
         }
     }
     for keeper in &keepers {
-        let mutex = bed.mutex(keeper, "together").wait(SOON);
+        let mutex = bed.mutex(keeper, "together").max_wait(SOON);
         soon("every keeper back", mutex.lock())
             .await
             .unwrap()
@@ -266,15 +266,15 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
     let (keeper, wait) = (bed.behind_proxy().await, ms(600));
     bed.server().freeze();
     let errors = <[Error; 10]>::from(tokio::join!(
-        async { keeper.mutex("a").wait(wait).lock().await.unwrap_err() },
-        async { (keeper.mutex("b").layout(Plain).wait(wait).lock().await).unwrap_err() },
-        async { keeper.fair_mutex("c").wait(wait).lock().await.unwrap_err() },
-        async { keeper.multi_mutex(["d", "e"]).wait(wait).lock().await.unwrap_err() },
-        async { keeper.rwlock("f").wait(wait).read().await.unwrap_err() },
-        async { keeper.rwlock("g").wait(wait).write().await.unwrap_err() },
-        async { keeper.semaphore("h").wait(wait).acquire().await.unwrap_err() },
-        async { keeper.election("i").wait(wait).campaign().await.unwrap_err() },
-        async { keeper.latch("j").limit(wait).wait().await.unwrap_err() },
+        async { keeper.mutex("a").max_wait(wait).lock().await.unwrap_err() },
+        async { (keeper.mutex("b").layout(Plain).max_wait(wait).lock().await).unwrap_err() },
+        async { keeper.fair_mutex("c").max_wait(wait).lock().await.unwrap_err() },
+        async { keeper.multi_mutex(["d", "e"]).max_wait(wait).lock().await.unwrap_err() },
+        async { keeper.rwlock("f").max_wait(wait).read().await.unwrap_err() },
+        async { keeper.rwlock("g").max_wait(wait).write().await.unwrap_err() },
+        async { keeper.semaphore("h").max_wait(wait).acquire().await.unwrap_err() },
+        async { keeper.election("i").max_wait(wait).campaign().await.unwrap_err() },
+        async { keeper.latch("j").max_wait(wait).wait().await.unwrap_err() },
         async { (Keeper::connect(&format!("{}?connect-limit=100ms", bed.url())).await).unwrap_err() },
     ));
     for error in &errors {
@@ -288,15 +288,15 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
     let brief = ms(10);
     let plain = keeper.mutex("l").layout(Plain);
     for error in [
-        keeper.mutex("k").wait(brief).lock().await.unwrap_err(),
-        plain.wait(brief).lock().await.unwrap_err(),
-        keeper.fair_mutex("m").wait(brief).lock().await.unwrap_err(),
-        keeper.multi_mutex(["n", "o"]).wait(brief).lock().await.unwrap_err(),
-        keeper.rwlock("p").wait(brief).read().await.unwrap_err(),
-        keeper.rwlock("q").wait(brief).write().await.unwrap_err(),
-        keeper.semaphore("r").wait(brief).acquire().await.unwrap_err(),
-        keeper.election("s").wait(brief).campaign().await.unwrap_err(),
-        keeper.latch("t").limit(brief).wait().await.unwrap_err(),
+        keeper.mutex("k").max_wait(brief).lock().await.unwrap_err(),
+        plain.max_wait(brief).lock().await.unwrap_err(),
+        keeper.fair_mutex("m").max_wait(brief).lock().await.unwrap_err(),
+        keeper.multi_mutex(["n", "o"]).max_wait(brief).lock().await.unwrap_err(),
+        keeper.rwlock("p").max_wait(brief).read().await.unwrap_err(),
+        keeper.rwlock("q").max_wait(brief).write().await.unwrap_err(),
+        keeper.semaphore("r").max_wait(brief).acquire().await.unwrap_err(),
+        keeper.election("s").max_wait(brief).campaign().await.unwrap_err(),
+        keeper.latch("t").max_wait(brief).wait().await.unwrap_err(),
     ] {
         assert_unreachable(&error);
     }

@@ -58,7 +58,7 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     let guard = bed.mutex(&keeper, "full").lease(lease).lock().await.unwrap();
     configure(&bed, "maxmemory", "1").await;
     bed.proxy().clear_log();
-    let other = bed.mutex(&keeper, "other").wait(HOUR);
+    let other = bed.mutex(&keeper, "other").max_wait(HOUR);
     assert_eq!(refused(other.try_lock()).await, Refusal::OutOfMemory);
     assert_eq!(refused(other.lock()).await, Refusal::OutOfMemory);
     assert!(!bed.is_locked("other").await);
@@ -171,7 +171,7 @@ async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition
         assert_eq!(refused(mutex("tried").try_lock()).await, Refusal::Durability);
         assert_no_retry(&bed);
     }
-    let waiting = locking(&mutex("patient").wait(HOUR));
+    let waiting = locking(&mutex("patient").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
     wait_until("two refusals of each", SOON, async || {
@@ -199,7 +199,7 @@ async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout
     let (bed, budget) = (Bed::new(layout), ms(400));
     let keeper = bed.behind_proxy().await;
     let admin = condition.begin(&bed).await;
-    let error = ends_on_time(budget, bed.mutex(&keeper, "short").wait(budget).lock()).await;
+    let error = ends_on_time(budget, bed.mutex(&keeper, "short").max_wait(budget).lock()).await;
     assert_eq!(refusal_of(&error), condition.refusal());
     let most = if condition.refusal() == Refusal::Durability {
         11
@@ -230,14 +230,17 @@ async fn a_loading_server_is_waited_for() {
     .await;
     let error = bed
         .mutex(&keeper, "short")
-        .wait(Duration::from_millis(400))
+        .max_wait(Duration::from_millis(400))
         .lock()
         .await
         .unwrap_err();
     assert!(!error.is_contention(), "{error:?}");
-    let guard = soon("the lock afterwards", bed.mutex(&keeper, "loaded").wait(SOON).lock())
-        .await
-        .unwrap();
+    let guard = soon(
+        "the lock afterwards",
+        bed.mutex(&keeper, "loaded").max_wait(SOON).lock(),
+    )
+    .await
+    .unwrap();
     assert!(traffic(bed.proxy(), "loaded").acquires >= 2, "it was refused before");
     guard.unlock().await.unwrap();
     soon("the end of the reload", reload).await.unwrap().unwrap();
@@ -258,7 +261,7 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     for user in ["mute", "weak", "blind"] {
         let url = format!("redis://{user}:{CANARY}@{}/", bed.proxy().address());
         let keeper = Keeper::connect(&url).await.unwrap();
-        let mutex = bed.mutex(&keeper, "denied").wait(SOON);
+        let mutex = bed.mutex(&keeper, "denied").max_wait(SOON);
         bed.proxy().clear_log();
         for call in [mutex.try_lock().await, mutex.lock().await] {
             assert_eq!(refusal_of(&call.unwrap_err()), Refusal::Permission, "{user}");
@@ -330,7 +333,7 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
     drop(bed.mutex(&keeper, "before").lock().await.unwrap());
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
     bed.proxy().reset_all();
-    let mutex = bed.mutex(&keeper, "after").wait(HOUR);
+    let mutex = bed.mutex(&keeper, "after").max_wait(HOUR);
     // The reset may have hit an in-flight request, so the effect may be unknown.
     let error = soon("a refusal", mutex.lock()).await.unwrap_err();
     assert_eq!(refusal_of(&error), Refusal::Permission);
@@ -372,7 +375,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     // Break the keeper's connections and leave no room for new ones.
     bed.proxy().reset_all();
     limit(&mut admin, 1).await;
-    let waiting = locking(&bed.mutex(&keeper, "outside").wait(SOON));
+    let waiting = locking(&bed.mutex(&keeper, "outside").max_wait(SOON));
     let before = bed.proxy().connections();
     wait_until("two attempts to connect", SOON, async || {
         bed.proxy().connections() >= before + 2

@@ -67,7 +67,7 @@ async fn flushes_all_the_time_are_not_noticed() {
         bed.server().connection().await,
     );
     join_all((0..4).map(async |task| {
-        let mutex = keepers[task % 2].mutex(format!("flushes{}", task / 2)).wait(SOON);
+        let mutex = keepers[task % 2].mutex(format!("flushes{}", task / 2)).max_wait(SOON);
         for round in 0..60 {
             let guard = mutex.lock().await.unwrap();
             if round % 4 == task {
@@ -104,7 +104,7 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed() {
         bed.proxy().on(later).nth(1).hold_replies()
     };
     let mut load = hold_next_load();
-    let call = locking(&bed.mutex(&keeper, "worst").wait(SOON));
+    let call = locking(&bed.mutex(&keeper, "worst").max_wait(SOON));
     while flushes < 6 {
         until("a load or the grant", async || {
             load.times_fired() > 0 || call.is_finished()

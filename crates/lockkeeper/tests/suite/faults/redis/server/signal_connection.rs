@@ -29,7 +29,7 @@ impl Listening {
         let holder = bed.direct().await;
         let waiter = bed.behind_proxy().await;
         let guard = bed.mutex(&holder, name).lock().await.unwrap();
-        let waiting = locking(&bed.mutex(&waiter, name).wait(Duration::from_secs(60)));
+        let waiting = locking(&bed.mutex(&waiter, name).max_wait(Duration::from_secs(60)));
         bed.somebody_listens(name).await;
         let log = bed.proxy().log();
         let connection = log
@@ -146,7 +146,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up() {
     let work = async {
         let mut tasks = tokio::task::JoinSet::new();
         for task in 0..8 {
-            let mutex = bed.mutex(&keepers[task % 2], "killed").wait(SOON);
+            let mutex = bed.mutex(&keepers[task % 2], "killed").max_wait(SOON);
             tasks.spawn(async move {
                 for _ in 0..15 {
                     let guard = mutex.lock().await.expect("only slower");

@@ -130,7 +130,7 @@ async fn calls_find_their_way_around_a_silent_connection() {
     around_the_silence(&bed, "a drop", freeing).await;
     // Wait for the earlier release, whose reply may still be in flight.
     mutex.lock().await.unwrap().unlock().await.unwrap();
-    let short = mutex.wait(ms(500));
+    let short = mutex.max_wait(ms(500));
     let guard = around_the_silence(&bed, "a short wait", short.lock()).await.unwrap();
     guard.unlock().await.unwrap();
 }
@@ -141,7 +141,10 @@ async fn calls_find_their_way_around_a_silent_connection() {
 async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
-    let (brief, dropped) = (bed.mutex(&keeper, "brief").wait(ms(5)), bed.mutex(&keeper, "dropped"));
+    let (brief, dropped) = (
+        bed.mutex(&keeper, "brief").max_wait(ms(5)),
+        bed.mutex(&keeper, "dropped"),
+    );
     silence(&bed);
     wait_until("an answer on a new connection", SOON, async || {
         brief.lock().await.map(drop)

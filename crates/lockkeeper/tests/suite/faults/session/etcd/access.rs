@@ -171,7 +171,7 @@ async fn tls_checks_both_certificates() {
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(
-            matches!(error, Error::Tls { fault, .. } if fault == expected),
+            matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
             "{url}: {error}"
         );
     }

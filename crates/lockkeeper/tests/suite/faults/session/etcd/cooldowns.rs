@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use super::*;
-use crate::fixture::HOUR;
+use crate::fixture::{HOUR, Started, succeeding};
 
 const SKEW_ALLOWANCE: Duration = Duration::from_secs(2);
 
@@ -17,8 +17,8 @@ fn unix_time() -> Duration {
 /// Stores a cooldown of an hour under "a", as a runner would whose wall clock is `behind`. Returns its stored end.
 async fn store_cooldown(server: &Ensemble, behind: Duration) -> Duration {
     let ([runner], before) = (keepers(&server.url()).await, unix_time());
-    let run = runner.job_lock("a").at_least(HOUR).run(async |_| ()).await;
-    assert!(run.unwrap().is_started());
+    let run = runner.job_lock("a").at_least(HOUR).run(|_| succeeding(async {})).await;
+    assert_eq!(run, Ok(Some(())));
     runner.close().await;
     let stored = etcdctl(server, "get --prefix --print-value-only a/");
     let fields: Vec<_> = stored.split_whitespace().collect();

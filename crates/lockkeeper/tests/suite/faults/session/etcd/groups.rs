@@ -156,7 +156,7 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     };
     wait_until("a lost group", PATIENCE, async || {
         let names = new_names();
-        let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
+        let lock = async |name: &String| keeper.mutex(name).max_wait(PATIENCE).lock().await;
         site.relay.hold_replies();
         let (results, was_grouped) = tokio::join!(join_all(names.iter().map(lock)), lose_grants());
         let guards = unwrap_all(results);
@@ -182,7 +182,7 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
         () = wait_until("the requests", PATIENCE, async || relay.held_bytes() as u64 > SENDERS * 200) => {}
     }
     relay.strand();
-    let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
+    let lock = async |name: &String| keeper.mutex(name).max_wait(PATIENCE).lock().await;
     unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
     let handled = transactions_with(&server, "").await;
     relay.release();

@@ -74,7 +74,7 @@ async fn a_scan_continues_after_its_first_page() {
     let mut guards = Vec::new();
     for group in 0..11 {
         let names = (0..100).map(|member| format!("{group}:{member}"));
-        guards.push(keeper.multi_mutex(names).wait(PATIENCE).lock().await.unwrap());
+        guards.push(keeper.multi_mutex(names).max_wait(PATIENCE).lock().await.unwrap());
     }
     assert_eq!(scanned(&keeper, "*:0").await.len(), 11);
 }
@@ -83,7 +83,7 @@ async fn a_scan_continues_after_its_first_page() {
 async fn unrelated_data_is_neither_waited_for_nor_removed() {
     let (server, root, [keeper]) = shared().await;
     etcdctl(server, &format!("put {root}/config/1 precious"));
-    let mutex = keeper.mutex("config").wait(PATIENCE);
+    let mutex = keeper.mutex("config").max_wait(PATIENCE);
     for result in [
         mutex.lock().await.map(drop),
         mutex.try_lock().await.map(drop),
@@ -163,7 +163,7 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
     two.unlock().await.unwrap();
     assert!(stored_keys(&server, "held").is_empty());
     etcdctl(&server, "alarm disarm");
-    drop(keeper.mutex("more").wait(PATIENCE).lock().await.unwrap());
+    drop(keeper.mutex("more").max_wait(PATIENCE).lock().await.unwrap());
 }
 
 #[test(stores)]

@@ -42,7 +42,7 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let lease = Lease::renewed(Duration::from_secs(3_600));
     open_session(&keeper, lease).await.unlock().await.unwrap();
     relay.hold_requests();
-    let mutex = keeper.mutex("a").lease(lease).wait(PATIENCE);
+    let mutex = keeper.mutex("a").lease(lease).max_wait(PATIENCE);
     let locking = tokio::spawn(async move { mutex.lock().await });
     wait_until("the transaction", PATIENCE, async || relay.held_bytes() > 150).await;
     relay.strand();
@@ -117,7 +117,7 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let lose_replies = || (1..).zip(&all).for_each(|(lost, (_, relay))| relay.lose_reply(lost));
     replace_all_leases(&server, lose_replies).await;
     join_all((1..).zip(&all).map(async |(lost, (keeper, _)): (u32, _)| {
-        let mutex = keeper.mutex(lost.to_string()).wait(PATIENCE);
+        let mutex = keeper.mutex(lost.to_string()).max_wait(PATIENCE);
         let guard = mutex.lock().await.unwrap();
         let before = Instant::now() + guard.remaining() + Duration::from_secs(1);
         let is_lost = || matches!(guard.state(), HoldState::Lost(_));

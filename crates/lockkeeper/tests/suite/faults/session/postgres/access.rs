@@ -12,7 +12,7 @@ use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
 #[track_caller]
 fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
     assert!(
-        matches!(result, Err(Error::Tls { fault, .. }) if fault == expected),
+        matches!(result, Err(Error::Tls { fault, .. }) if fault.to_string() == expected),
         "{result:?}"
     );
 }

@@ -37,7 +37,7 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
     }
     let loss = timeout(Duration::from_secs(45), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
-    let _second = keeper.mutex("b").wait(PATIENCE).lock().await.unwrap();
+    let _second = keeper.mutex("b").max_wait(PATIENCE).lock().await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     drop(guard);
     site.is_without("a").await;
@@ -156,7 +156,7 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
     let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
     let mut delays = Vec::new();
     for index in [0, 300, 500, 700, 1_000] {
-        let any = other.any_mutex(&names).wait(PATIENCE);
+        let any = other.any_mutex(&names).max_wait(PATIENCE);
         let waiter = spawn(async move { any.lock().await });
         sleep(Duration::from_secs(4)).await;
         guards.remove(index).unlock().await.unwrap();

@@ -159,7 +159,12 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
         let is_inside = AtomicBool::new(false);
         join_all(keepers.iter().map(async |keeper| {
             for round in 0..15 {
-                let guard = keeper.multi_mutex(["a", "b", "c"]).wait(PATIENCE).lock().await.unwrap();
+                let guard = keeper
+                    .multi_mutex(["a", "b", "c"])
+                    .max_wait(PATIENCE)
+                    .lock()
+                    .await
+                    .unwrap();
                 assert!(!is_inside.swap(true, Ordering::SeqCst), "two holders");
                 yield_now().await;
                 is_inside.store(false, Ordering::SeqCst);
@@ -170,7 +175,15 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
                     "{tried:?}"
                 );
                 drop(tried);
-                drop(keeper.semaphore("s").permits(2).wait(PATIENCE).acquire().await.unwrap());
+                drop(
+                    keeper
+                        .semaphore("s")
+                        .permits(2)
+                        .max_wait(PATIENCE)
+                        .acquire()
+                        .await
+                        .unwrap(),
+                );
             }
         }))
         .await;

@@ -68,7 +68,7 @@ async fn a_writers_token_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
     let (keeper, other) = (quiet(&url).await, quiet(&url).await);
     let (reader, lock) = (other.rwlock("a").read().await.unwrap(), keeper.rwlock("a"));
-    let writer = spawn(async move { lock.wait(PATIENCE).write().await });
+    let writer = spawn(async move { lock.max_wait(PATIENCE).write().await });
     let is_queued = async || other.inspect("a").await.unwrap().waiting.len() == 1;
     wait_until("the writer", PATIENCE, is_queued).await;
     // This flush covers the writer's entry, which may have been visible before its own.

@@ -6,7 +6,7 @@ use lockkeeper_testkit::{wait_until, with_parameters};
 use tokio::time::timeout;
 
 use super::{HOUR, PATIENCE, beating, is_busy, lock, next_heartbeat, quiet, site};
-use crate::fixture::{Site, soon};
+use crate::fixture::{Site, Started, soon};
 
 /// Lets the time run out for the holder of "a".
 const RUN_OUT: &str = "UPDATE lockkeeper.session SET expires_at = now()

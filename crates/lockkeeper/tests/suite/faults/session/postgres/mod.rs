@@ -61,7 +61,7 @@ async fn beating(url: &str, name: &str, seconds: u64) -> MutexGuard {
 
 /// A mutex whose lease and session outlast any test.
 fn mutex(keeper: &Keeper, name: &str) -> Mutex {
-    keeper.mutex(name).lease(Lease::renewed(HOUR)).wait(PATIENCE)
+    keeper.mutex(name).lease(Lease::renewed(HOUR)).max_wait(PATIENCE)
 }
 
 async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {

@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{wait_until, with_parameters};
 
 use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_start};
-use crate::fixture::spawn;
+use crate::fixture::{Started, spawn};
 
 #[test(stores, multi_thread)]
 async fn keepers_that_start_at_once_all_succeed() {

@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Authority, Ensemble, Store};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error as DriverError, Permission};
 
 use super::{connect, eager_site};
-use crate::fixture::Site;
+use crate::fixture::{Site, Started};
 
 fn url_with(site: &Site, login: &str) -> String {
     site.url().replace("://", &format!("://{login}"))
@@ -142,7 +142,7 @@ async fn tls_checks_both_certificates() {
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(
-            matches!(error, Error::Tls { fault, .. } if fault == expected),
+            matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
             "{error:?}"
         );
     }

@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Store, wait_until};
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{connect, eager_site, spawn_waiter};
-use crate::fixture::{PATIENCE, Site};
+use crate::fixture::{PATIENCE, Site, Started};
 
 async fn wait_for_no_nodes(site: &Site, client: &Client) {
     let is_empty = async || client.list_children(&site.root).await.unwrap().is_empty();
@@ -149,7 +149,7 @@ async fn a_cooldown_outlives_its_keeper_and_then_ends() {
     assert!(
         other
             .job_lock("short")
-            .wait(PATIENCE)
+            .max_wait(PATIENCE)
             .try_start()
             .await
             .unwrap()

@@ -1,0 +1,43 @@
+//! Classes of invalid input.
+
+use std::fmt;
+
+/// What an [`Error::Invalid`](super::Error::Invalid) is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum InvalidInput {
+    /// An object's name, a list of names, or a pattern.
+    Name,
+    /// The prefix of all names.
+    Prefix,
+    /// A lease, its margin, or the period of a job lock.
+    Lease,
+    /// A layout that the object does not support.
+    Layout,
+    /// The string that identifies a candidate.
+    Candidate,
+    /// The number of a barrier's participants.
+    Parties,
+    /// A number of permits, or the time to live of a semaphore.
+    Permits,
+    /// The URL, or a setting of the keeper.
+    Configuration,
+    /// The call itself, because it cannot succeed where it was made. It may be one that would deadlock.
+    Call,
+}
+
+impl fmt::Display for InvalidInput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Name => "name",
+            Self::Prefix => "prefix",
+            Self::Lease => "lease",
+            Self::Layout => "layout",
+            Self::Candidate => "candidate",
+            Self::Parties => "number of parties",
+            Self::Permits => "semaphore argument",
+            Self::Configuration => "configuration",
+            Self::Call => "call",
+        })
+    }
+}

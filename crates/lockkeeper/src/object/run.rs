@@ -1,0 +1,190 @@
+//! The methods `run` and `carry` of the handles. Each acquires, and then calls that method of the guard.
+
+use super::any::AnyMutex;
+use super::election::Election;
+use super::hold_handle::HoldHandle;
+use super::job_lock::{JobLock, JobRun};
+use super::multi::MultiLock;
+use super::mutex::Mutex;
+use super::rwlock::RwLock;
+use super::semaphore::Semaphore;
+use crate::error::Error;
+
+/// Defines both methods for a handle, with the same errors.
+macro_rules! run_and_carry {
+    ($(
+        impl $handle:ident, after $acquire:ident, with $view:ty {
+            $(#[$run_doc:meta])* fn $run:ident;
+            $(#[$carry_doc:meta])* fn $carry:ident;
+        }
+    )*) => {$(
+        impl $handle {
+            $(#[$run_doc])*
+            ///
+            /// # Errors
+            #[doc = concat!("- The errors of [`Self::", stringify!($acquire), "`]. The work has not started then.")]
+            /// - The work's own error.
+            /// - Otherwise [`Error::Lost`] if the hold was lost before its release. Unfinished work is cancelled at its
+            ///   current `.await`. Any part of the work, or all of it, may have taken effect.
+            ///
+            /// # Cancelling
+            /// The work is dropped, and then the hold is released in the background. A request or a child process that
+            /// the work has started may thus go on without the lock.
+            pub async fn $run<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
+            where
+                F: Future<Output = Result<T, E>>,
+                E: From<Error>,
+            {
+                let guard = self.$acquire().await?;
+                guard.run(work).await
+            }
+
+            $(#[$carry_doc])*
+            ///
+            /// # Errors
+            #[doc = concat!("The errors of [`Self::", stringify!($run), "`].")]
+            ///
+            /// # Panics
+            /// If the work panics, the hold is released and the panic continues in the caller.
+            ///
+            /// # Cancelling
+            /// A waiting caller leaves the queue, and its work never starts. Work that has started runs to its end
+            /// under the hold, and its result is dropped.
+            pub async fn $carry<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
+            where
+                F: Future<Output = Result<T, E>> + Send + 'static,
+                T: Send + 'static,
+                E: From<Error> + Send + 'static,
+            {
+                let guard = self.$acquire().await?;
+                guard.carry(work).await
+            }
+        }
+    )*};
+}
+
+run_and_carry! {
+    impl Mutex, after lock, with HoldHandle {
+        /// Runs `work` under the lock, and cancels it if the lock is lost.
+        ///
+        /// The work receives a [`HoldHandle`] with the token and the remaining time. It returns a `Result` whose error
+        /// type can also hold Lockkeeper's [`Error`], such as `anyhow::Error`. `Ok` means that the work succeeded and
+        /// that no loss of the lock was detected. In an HTTP handler, use [`carry`](Self::carry) instead.
+        ///
+        /// The lock is released only after the work's future is dropped. A release that the server does not confirm
+        /// within the response limit is no error, because the client retries it in the background. A loss that only
+        /// such a release finds is not reported.
+        ///
+        /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
+        ///
+        /// ```
+        /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        /// type AppError = Box<dyn std::error::Error>;
+        ///
+        /// let import = lockkeeper::Keeper::embedded().mutex("import");
+        /// let rows = import.run(async |_hold| Ok::<u32, AppError>("12".parse()?)).await?;
+        /// assert_eq!(rows, 12);
+        /// # Ok::<(), AppError>(()) }).unwrap();
+        /// ```
+        fn run;
+        /// Like [`run`](Self::run), but finishes the work even if the caller is cancelled.
+        ///
+        /// Use this in an HTTP handler, whose future is dropped when the client disconnects. A guard in that future
+        /// would release the lock while the database is still committing. This method waits for the lock in the
+        /// caller's future, and runs the work and the release in a task of their own.
+        ///
+        /// The [guide](crate::guide::cancellation#finishing-work-when-the-caller-is-cancelled) covers hung work and
+        /// shutdown.
+        ///
+        /// ```
+        /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        /// let keeper = lockkeeper::Keeper::embedded();
+        /// let stock = keeper.mutex("stock:12").max_wait(std::time::Duration::from_secs(2));
+        /// let sale = stock.carry(|hold| async move {
+        ///     let fence = i64::from(hold.token());
+        ///     // ... begin, update, commit ...
+        ///     Ok::<_, lockkeeper::Error>(fence)
+        /// });
+        /// assert!(sale.await? > 0);
+        /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+        /// ```
+        fn carry;
+    }
+    impl MultiLock, after lock, with HoldHandle<()> {
+        /// Like [`Mutex::run`], under all members. [`HoldHandle::token_of`] returns the token of each.
+        fn run;
+        /// Like [`Mutex::carry`], under all members.
+        fn carry;
+    }
+    impl AnyMutex, after lock, with HoldHandle {
+        /// Like [`Mutex::run`], under one of the names. [`HoldHandle::name`] says which.
+        fn run;
+        /// Like [`Mutex::carry`], under one of the names.
+        fn carry;
+    }
+    impl RwLock, after read, with HoldHandle<()> {
+        /// Like [`Mutex::run`], under a read lock.
+        fn run_read;
+        /// Like [`Mutex::carry`], under a read lock.
+        fn carry_read;
+    }
+    impl RwLock, after write, with HoldHandle {
+        /// Like [`Mutex::run`], under the write lock.
+        fn run_write;
+        /// Like [`Mutex::carry`], under the write lock.
+        fn carry_write;
+    }
+    impl Semaphore, after acquire, with HoldHandle<()> {
+        /// Like [`Mutex::run`], with one permit. For several, use [`SemaphorePermit::run`](crate::SemaphorePermit::run).
+        fn run;
+        /// Like [`Mutex::carry`], with one permit.
+        fn carry;
+    }
+    impl Election, after campaign, with HoldHandle {
+        /// Like [`Mutex::run`], as the leader for one term.
+        fn run;
+        /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`run`](Self::run), which you can cancel.
+        fn carry;
+    }
+}
+
+impl JobLock {
+    /// Like [`Mutex::run`], but skips the work and returns `None` during another run or its cooldown.
+    ///
+    /// The period applies even if the work fails, panics or loses its hold.
+    ///
+    /// # Errors
+    /// The errors of [`try_start`](Self::try_start) and of [`JobGuard::run`](crate::JobGuard::run).
+    ///
+    /// # Cancelling
+    /// The work is dropped. The period applies anyway.
+    pub async fn run<T, E, F>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<Option<T>, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        let JobRun::Started(guard) = self.try_start().await? else {
+            return Ok(None);
+        };
+        guard.run(work).await.map(Some)
+    }
+
+    /// Like [`Mutex::carry`], but skips the work and returns `None` during another run or its cooldown.
+    ///
+    /// # Errors
+    /// The errors of [`run`](Self::run).
+    ///
+    /// # Cancelling
+    /// Work that has started runs to its end, and its result is dropped.
+    pub async fn carry<T, E, F>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<Option<T>, E>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: Send + 'static,
+        E: From<Error> + Send + 'static,
+    {
+        let JobRun::Started(guard) = self.try_start().await? else {
+            return Ok(None);
+        };
+        guard.carry(work).await.map(Some)
+    }
+}
