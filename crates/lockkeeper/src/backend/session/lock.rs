@@ -53,7 +53,7 @@ impl Contender {
                 return self.give_up(busy).await;
             }
             if let Some(own) = own {
-                self.watch = Some(Arc::clone(&self.session).watch(&snapshot, vec![last.clone(), own.clone()]));
+                self.watch = Some(self.session.watch(&snapshot, vec![last.clone(), own.clone()]));
                 // A blocker with another role may be replaced, as in a downgrade or a cooldown.
                 let is_next = blockers.len() == 1 && matches!(last.role, Role::Mutex | Role::Candidate);
                 return Ok(Standing::Waiting { busy, is_next });

@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::{OnceCell, SetOnce};
 
-use super::store::{NameAccess, Session};
+use super::snapshot::{Entry, Snapshot};
+use super::store::{NameAccess, Session, SessionFuture, WatchEvent};
 use super::{SessionEngine, timeouts};
 use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
@@ -98,6 +99,13 @@ impl SlotUsers {
 impl Drop for SlotUsers {
     fn drop(&mut self) {
         self.slot.idle_since.raise(Moment::of(&*self.clock));
+    }
+}
+
+impl SessionUse {
+    /// Like [`Session::watch`].
+    pub(super) fn watch(&self, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        Arc::clone(&self.session).watch(seen, entries)
     }
 }
 

@@ -4,7 +4,6 @@
 //! holders, the one with the newest permit has thus counted all others. Curator does the same, so this rule alone keeps
 //! the limit. The queue only decides who tries next, and need not be read at the same instant.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::contender::{Contender, Standing};
@@ -100,7 +99,7 @@ impl Contender {
                 let blocker = ahead.iter().rfind(|(_, wanted)| *wanted <= signed(missing));
                 let blocker = blocker.filter(|_| wanted_ahead >= total);
                 let watched = blocker.map_or_else(Vec::new, |(entry, _)| vec![(*entry).clone(), applicant]);
-                self.watch = Some(Arc::clone(&self.session).watch(snapshot, watched));
+                self.watch = Some(self.session.watch(snapshot, watched));
                 let busy = Busy::until(None);
                 return Ok(Standing::Waiting { busy, is_next: false });
             } else {
@@ -117,7 +116,10 @@ impl Contender {
             let (is_applied, snapshot) = self.commit(change).await?;
             return Ok((is_applied, [snapshot].into()));
         }
-        let merged = self.engine.commit_merged(&self.session, change.clone(), free).await;
+        let merged = self
+            .engine
+            .commit_merged(&self.session.session, change.clone(), free)
+            .await;
         let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(change, error))?;
         self.engine.note_reply();
         self.note_entries(&snapshots[0]);
@@ -130,7 +132,7 @@ impl Contender {
         if self.entries.len() <= MAX_ENTRIES_PER_COMMIT {
             let mut change = NameChange::of(&self.step.target.name);
             change.remove.clone_from(&self.entries);
-            match self.engine.commit_merged(&self.session, change, 0).await {
+            match self.engine.commit_merged(&self.session.session, change, 0).await {
                 Ok((true, _)) => {
                     self.engine.note_reply();
                     self.entries.clear();

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::base::clock::Moment;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
@@ -29,6 +30,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member without a session. Returns `None` if every connection to the store has one.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// The longest timeout of a session in which callers wait. `None` if the store cannot [move](NameChange::moving) entries.
+    fn max_waiting_timeout(&self) -> Option<Duration> {
+        Some(DEFAULT_LEASE)
     }
 
     /// Ends the connections that outlive sessions, because the keeper closes.
@@ -83,7 +89,7 @@ pub(crate) trait Session: NameAccess {
     /// The proof of this session. Any call that learns of the session's end marks it as gone.
     fn proof(&self) -> &Arc<SessionProof>;
 
-    /// Whether this session added the entry.
+    /// Whether the key of the entry is one that this session has made.
     fn has_added(&self, entry: &Entry) -> bool;
 
     /// The tokens of a grant at this revision. They exceed all tokens of the name's earlier grants.
@@ -160,6 +166,9 @@ pub(crate) struct NameChange {
     pub(crate) add: Vec<NewEntry>,
     /// The transaction is refused if one of these entries is gone.
     pub(crate) remove: Vec<Entry>,
+    /// Whether each added entry replaces a removed one. The store may then keep the old key instead.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd keeps the keys"))]
+    pub(crate) is_move: bool,
     /// The new text of the record, where `Some(None)` deletes it. It requires `if_record`.
     pub(crate) record: Option<Option<String>>,
     /// Whether the new record ends with this session, unless it is written again.
@@ -178,6 +187,7 @@ impl NameChange {
             if_record: None,
             add: Vec::new(),
             remove: Vec::new(),
+            is_move: false,
             record: None,
             is_record_ephemeral: false,
         }
@@ -218,6 +228,25 @@ impl NameChange {
         Self {
             add: vec![entry],
             ..Self::of(name)
+        }
+    }
+
+    /// A change that moves entries from another session of this keeper, so that they end with the committing one.
+    ///
+    /// They keep their positions and their first tokens. Their keys may change, or stay those of the other session.
+    pub(super) fn moving(name: &Name, owner: &Owner, entries: &[Entry], text: Option<&Arc<str>>) -> Self {
+        let replacement = |entry: &Entry| NewEntry {
+            text: text.cloned(),
+            position: Some(entry.position),
+            ..NewEntry::new(&entry.owner, entry.role)
+        };
+        Self {
+            add: entries.iter().map(replacement).collect(),
+            remove: entries.to_vec(),
+            is_move: true,
+            // A repeat is refused if the first request has changed the keys. Its snapshot then confirms the move.
+            must_be_durable: true,
+            ..Self::for_owner(name, owner)
         }
     }
 

@@ -195,7 +195,7 @@ BEGIN
         INSERT INTO lockkeeper.entry (session, id, owner, name, role, is_shared, text, position, token, tokens)
         SELECT me, a.id, a.owner, a.name, a.role, a.role IN ('reader', 'permit'), a.text,
             coalesce(a.position, block.first),
-            CASE WHEN a.role IN ('mutex', 'job', 'candidate') THEN block.first END, block.size
+            CASE WHEN a.role IN ('mutex', 'job', 'candidate') THEN coalesce(a.position, block.first) END, block.size
         FROM jsonb_to_recordset(batch.additions)
             AS a (call integer, turn integer, id bigint, owner text, name text, role text, text text, position bigint),
         LATERAL (

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, TryFutureExt};
 
 use super::calls::{call_about, call_for, call_of};
+use super::flavour::EntryMove;
 use super::flavour::SessionDefect;
 use super::server::ServerState;
 use super::watch::Watched;
@@ -121,6 +122,10 @@ impl Ensemble for ModelClient {
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         let is_offered = !self.model.freedoms.needs_session;
         Box::pin(async move { Ok(is_offered.then(|| Arc::new(self.clone()) as _)) })
+    }
+
+    fn max_waiting_timeout(&self) -> Option<Duration> {
+        (self.model.freedoms.entry_move != EntryMove::Impossible).then_some(self.options.max_waiting_timeout)
     }
 
     fn round_trips(&self) -> u64 {

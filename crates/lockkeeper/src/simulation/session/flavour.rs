@@ -63,6 +63,15 @@ pub(super) struct Freedoms {
     /// A name is listed until its empty parent is deleted.
     pub(super) keeps_parents: bool,
     pub(super) removal_report: RemovalReport,
+    pub(super) entry_move: EntryMove,
+}
+
+/// What becomes of an entry that moves to another session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EntryMove {
+    KeepsKey,
+    ChangesKey,
+    Impossible,
 }
 
 /// What refuses a change with `if_empty`.
@@ -121,6 +130,11 @@ impl Flavour {
                 Self::Etcd => RepeatedCooldown::AddsAnother,
                 Self::ZooKeeper => RepeatedCooldown::DoesNothing,
                 Self::Postgres => RepeatedCooldown::Extends,
+            },
+            entry_move: match self {
+                Self::Etcd => EntryMove::KeepsKey,
+                Self::ZooKeeper => EntryMove::Impossible,
+                Self::Postgres => EntryMove::ChangesKey,
             },
             checks_run: self == Self::Postgres,
             has_global_revision: is_etcd,

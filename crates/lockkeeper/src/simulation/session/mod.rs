@@ -51,6 +51,8 @@ const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 pub struct SessionOptions {
     /// The shortest and the longest session that the server grants. By default it has no limits.
     pub session_limits: (Duration, Duration),
+    /// The longest session in which a caller waits, on the stores that can move entries. The default is 30 seconds.
+    pub max_waiting_timeout: Duration,
     /// The default is 2 seconds.
     pub response_limit: Duration,
 }
@@ -60,6 +62,11 @@ impl Default for SessionOptions {
         let config = default_config();
         Self {
             session_limits: (Duration::ZERO, Duration::MAX),
+            max_waiting_timeout: if std::env::var("OLD").is_ok() {
+                Duration::MAX
+            } else {
+                DEFAULT_LEASE
+            },
             response_limit: config.options.response_limit,
         }
     }

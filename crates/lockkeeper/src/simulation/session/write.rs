@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::flavour::{EmptyCheck, RepeatedCooldown};
+use super::flavour::{EmptyCheck, EntryMove, RepeatedCooldown};
 use super::history::{LATEST, StoredEntry, Versioned};
 use super::server::{ServerState, WakerKey};
 use crate::backend::session::snapshot::{Entry, ObjectRecord};
@@ -77,6 +77,11 @@ impl ServerState {
         let revision = self.revision;
         for change in changes.iter().filter(|change| writes(change)) {
             let name = change.name.as_str();
+            if change.is_move {
+                change.remove.iter().for_each(|entry| self.move_entry(entry, session));
+                self.note_change(name);
+                continue;
+            }
             change.remove.iter().for_each(|entry| self.mark_removed(entry));
             let first_id = self.last_id + 1;
             for new in &change.add {
@@ -119,6 +124,23 @@ impl ServerState {
         let stored = Versioned::new(stored, session, self.revision);
         self.history_mut(name).add(stored);
         entry
+    }
+
+    fn move_entry(&mut self, entry: &Entry, session: u64) {
+        let (name, revision) = (parts_of(entry).1, self.revision);
+        let index = self.names[name].find(entry).expect("the condition holds");
+        let mut moved = self.names[name].entries[index].value.clone();
+        match self.freedoms.entry_move {
+            EntryMove::KeepsKey => self.history_mut(name).entries[index].session = Some(session),
+            EntryMove::ChangesKey => {
+                self.mark_removed(entry);
+                self.last_id += 1;
+                moved.entry.key = format!("{session}/{}/{name}", self.last_id);
+                self.history_mut(name)
+                    .add(Versioned::new(moved, Some(session), revision));
+            }
+            EntryMove::Impossible => unreachable!("this store cannot move entries"),
+        }
     }
 
     fn mark_removed(&mut self, entry: &Entry) {

@@ -5,6 +5,7 @@ mod deadlines;
 mod idle;
 mod leases;
 mod local_handoff;
+mod long_leases;
 mod long_queues;
 mod model;
 mod operators;

@@ -33,6 +33,8 @@ impl Servers {
         let sessions = |flavour| {
             let options = SessionOptions {
                 session_limits: (Duration::ZERO, LEASE),
+                // With the shorter one, each waiter with the usual lease moves its entry.
+                max_waiting_timeout: one_of([LEASE, LEASE * 2 / 3]),
                 response_limit,
             };
             Self::Session(SessionModel::new(network, flavour), options)

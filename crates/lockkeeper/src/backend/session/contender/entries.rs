@@ -82,7 +82,7 @@ impl Contender {
         let mut committed = self.session.commit(from_ref(change)).await?;
         let mut snapshot = committed.snapshots.remove(0);
         for entry in &mut snapshot.entries {
-            if entry.belongs_to(&self.step.owner) && !self.session.has_added(entry) {
+            if entry.belongs_to(&self.step.owner) && !self.is_in_session(entry) {
                 entry.owner = Owner::from_text(&entry.key);
             }
         }
@@ -90,7 +90,12 @@ impl Contender {
     }
 
     pub(super) fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {
-        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner) && self.session.has_added(entry);
+        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner) && self.is_in_session(entry);
         snapshot.entries.iter().filter(is_own).cloned().collect()
+    }
+
+    /// An entry that has moved may still have the key that its first session made.
+    fn is_in_session(&self, entry: &Entry) -> bool {
+        self.session.has_added(entry) || self.entries.iter().any(|own| own.key == entry.key)
     }
 }

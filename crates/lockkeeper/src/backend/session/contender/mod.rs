@@ -6,6 +6,7 @@
 
 mod entries;
 mod place;
+mod waiting_session;
 
 use std::future::pending;
 use std::mem::take;
@@ -19,8 +20,9 @@ use tokio::time::sleep;
 use self::place::WaiterPlace;
 pub(super) use self::place::WaiterPlaces;
 use super::SessionEngine;
+use super::pool::SessionUse;
 use super::snapshot::{Entry, Role, TokenBlock};
-use super::store::{Session, SessionFuture, WatchEvent};
+use super::store::{SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -69,7 +71,9 @@ pub(super) struct Contender {
     pub(super) engine: Arc<SessionEngine>,
     pub(super) step: Acquire,
     /// The session of the entries.
-    pub(super) session: Arc<dyn Session>,
+    pub(super) session: SessionUse,
+    /// Whether that session is [only for waiting](waiting_session).
+    must_move: bool,
     pub(super) entries: Vec<Entry>,
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
     standing: Standing,
@@ -92,14 +96,9 @@ pub(super) struct Contender {
 
 /// Performs the steps of one owner id in order, until it has neither steps nor entries.
 pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mpsc::UnboundedReceiver<ContenderStep>) {
-    let lease = Duration::from_millis(step.lease.saturating_sub(step.extra_ms));
     loop {
-        match engine.session(lease).await {
-            Ok(used) => {
-                Contender::new(&engine, &step, Arc::clone(&used.session))
-                    .serve(&mut steps)
-                    .await;
-            }
+        match engine.session(lease_of(&step)).await {
+            Ok(session) => Contender::new(&engine, &step, session).serve(&mut steps).await,
             Err(error) => match steps.try_recv() {
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
                 Ok(ContenderStep::Renew(.., reply)) => drop(reply.send(Ok(Renewed::Gone))),
@@ -116,12 +115,18 @@ pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mp
     }
 }
 
+/// The lease that the caller has asked for.
+const fn lease_of(step: &Acquire) -> Duration {
+    Duration::from_millis(step.lease.saturating_sub(step.extra_ms))
+}
+
 impl Contender {
-    fn new(engine: &Arc<SessionEngine>, step: &Acquire, session: Arc<dyn Session>) -> Self {
+    fn new(engine: &Arc<SessionEngine>, step: &Acquire, session: SessionUse) -> Self {
         Self {
             engine: Arc::clone(engine),
             step: step.clone(),
             session,
+            must_move: false,
             entries: Vec::new(),
             watch: None,
             standing: Standing::Idle,
@@ -212,6 +217,9 @@ impl Contender {
         if !is_known {
             self.contend().await?;
         }
+        if matches!(self.standing, Standing::Holding(_)) && self.must_move {
+            Box::pin(self.move_to_lease_session()).await?;
+        }
         if matches!(self.standing, Standing::Holding(_)) {
             self.store_period().await?;
         }
@@ -239,18 +247,22 @@ impl Contender {
             self.leave().await?;
         }
         self.watch = None;
-        let standing = match self.step.from.clone() {
-            Some(from) => self.convert(&from).await,
-            None if self.step.target.spec.kind == ObjectKind::Semaphore => self.acquire_permits().await,
-            None => self.enqueue().await,
-        };
-        match standing {
+        match self.request_in_short_session().await {
             Ok(standing) => self.set_standing(standing),
             Err(error) if error.is_transient() && self.is_queued() => return Err(error),
             Err(error) if self.is_unresolved => return Err(error),
             Err(error) => return self.leave().await.and(Err(error)),
         }
         Ok(())
+    }
+
+    /// Acquires the object or waits for it, in the present session.
+    async fn request(&mut self) -> Result<Standing, StepError> {
+        match self.step.from.clone() {
+            Some(from) => self.convert(&from).await,
+            None if self.step.target.spec.kind == ObjectKind::Semaphore => self.acquire_permits().await,
+            None => self.enqueue().await,
+        }
     }
 
     /// Whether the owner id waits in the queue.
@@ -333,7 +345,7 @@ impl Contender {
         }
         let own = self.own_entries(&snapshot);
         let found = own.len();
-        self.watch = Some(Arc::clone(&self.session).watch(&snapshot, own));
+        self.watch = Some(self.session.watch(&snapshot, own));
         if found < self.entries.len() {
             self.set_standing(Standing::Idle);
         }

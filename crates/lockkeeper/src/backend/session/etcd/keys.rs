@@ -7,7 +7,8 @@
 //! | `NAME/lockkeeper_record` | the record's text | none, or the session for an unused barrier |
 //! | `lockkeeper_session:LEASE` | empty | the session |
 //!
-//! Otherwise `LEASE` is the session's first lease, which it replaces after an election.
+//! Otherwise `LEASE` is the first lease of the session that added the key. After an election or a move, the key has
+//! another lease.
 //!
 //! An entry's position is its create revision, as in Go's `concurrency` package. After an upgrade or downgrade it is
 //! part of the key instead, as `ROLE@POSITION`. Readers and writers are under `NAME/read/` and `NAME/write/`, like

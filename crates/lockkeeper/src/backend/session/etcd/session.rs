@@ -70,6 +70,11 @@ impl EtcdSession {
     }
 
     fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &NameChange) {
+        if change.is_move {
+            // Go's client would take a new key for a new waiter, and the old one's deletion for a release.
+            let moved = |entry: &Entry| RequestOp::change_lease(entry.key.clone(), self.id);
+            return writes.extend(change.remove.iter().map(moved));
+        }
         writes.extend(change.remove.iter().map(|entry| RequestOp::delete(&entry.key)));
         for entry in &change.add {
             let number = self.next_number.fetch_add(1, Ordering::Relaxed);

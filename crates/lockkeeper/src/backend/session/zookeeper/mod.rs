@@ -33,6 +33,11 @@ impl Ensemble for ZooKeeperEnsemble {
         Box::pin(async move { Ok(ZooKeeperSession::open(self, timeout).await? as _) })
     }
 
+    /// A node belongs to its session for good.
+    fn max_waiting_timeout(&self) -> Option<Duration> {
+        None
+    }
+
     fn last_progress(&self) -> Moment {
         self.progress.get()
     }

@@ -29,6 +29,7 @@ pub(super) async fn check_all(subject: &Subject) {
     a_proof_counts_from_a_request(subject, &*one).await;
     settling_ends_unanswered_commits(subject).await;
     a_session_takes_its_entries_along(subject, &*one).await;
+    a_moved_entry_ends_with_its_new_session(subject, &*one).await;
 }
 
 pub(super) fn name(text: &str) -> Name {
@@ -82,6 +83,31 @@ async fn a_key_is_never_used_again(one: &dyn Session, other: &dyn Session) {
     assert_eq!(remove(other, &old).await, 0, "a late removal hit a later entry");
     assert!(one.has_added(&new) && !other.has_added(&new));
     assert_eq!(other.remove(&[old, new]).await.unwrap(), 1);
+}
+
+async fn a_moved_entry_ends_with_its_new_session(subject: &Subject, other: &dyn Session) {
+    let (driver, name) = (subject.driver(), name("moved"));
+    if driver.max_waiting_timeout().is_none() {
+        return;
+    }
+    let old = Arc::clone(&driver).open(HOUR).await.unwrap();
+    let new = driver.open(HOUR).await.unwrap();
+    let entry = add(&*old, &name, "a", Role::Candidate).await;
+    add(other, &name, "b", Role::Candidate).await;
+    let moving = [NameChange::moving(&name, &entry.owner, from_ref(&entry), None)];
+    assert!(new.commit(&moving).await.unwrap().is_applied);
+    let repeat = new.commit(&moving).await.unwrap();
+    assert!(repeat.is_applied || new.has_added(&repeat.snapshots[0].entries[0]));
+
+    old.close().await.unwrap();
+    let found = other.inspect(&name).await.unwrap();
+    assert_eq!(owners(&found), ["a", "b"], "two holders after a move");
+    let place = |entry: &Entry| (entry.position, entry.token.unwrap().first);
+    assert_eq!(place(&found.entries[0]), place(&entry));
+    remove(other, &found.entries[1]).await;
+    new.close().await.unwrap();
+    assert!(other.read(&name).await.unwrap().entries.is_empty());
+    assert!(!other.commit(&moving).await.unwrap().is_applied, "two holders");
 }
 
 /// The name is unused between the grants, and they take their tokens as the engine does.

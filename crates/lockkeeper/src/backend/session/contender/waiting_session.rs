@@ -1,0 +1,81 @@
+//! Lets a caller with a long lease wait in a shorter session.
+//!
+//! The entry of a killed waiter stays until its session expires, and blocks a free lock for that long. A holder needs its
+//! long session to outlast a failover, but a waiter does not. So the entry moves to that session only at its turn.
+
+use std::slice::from_ref;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{Contender, Standing, lease_of};
+use crate::backend::session::snapshot::Entry;
+use crate::backend::session::store::{Committed, MAX_ENTRIES_PER_COMMIT, NameChange, Session};
+use crate::base::backoff::Backoff;
+use crate::engine::StepError;
+use crate::error::Effect;
+
+impl Contender {
+    /// Like [`request`](Self::request). A caller with a long lease only tries in its own session, and then waits in another.
+    pub(super) async fn request_in_short_session(&mut self) -> Result<Standing, StepError> {
+        if let Some(timeout) = self.shorter_timeout() {
+            let waiting = self.step.waiting.take();
+            let tried = self.request().await;
+            self.step.waiting = waiting;
+            if let granted @ Standing::Holding(_) = tried? {
+                return Ok(granted);
+            }
+            self.session = self.engine.session(timeout).await?;
+            self.must_move = true;
+        }
+        self.request().await
+    }
+
+    /// The timeout of the session to wait in, unless the present one will do.
+    fn shorter_timeout(&self) -> Option<Duration> {
+        let fits_one_commit = self.step.permits as usize <= MAX_ENTRIES_PER_COMMIT;
+        let may_change = self.step.waiting.is_some() && !self.must_move && fits_one_commit;
+        let timeout = self.engine.ensemble.max_waiting_timeout()?;
+        (may_change && timeout < lease_of(&self.step)).then_some(timeout)
+    }
+
+    /// Moves the entries of a grant to the session of its lease. If one is gone by now, so is the grant.
+    pub(super) async fn move_to_lease_session(&mut self) -> Result<(), StepError> {
+        let target = self.engine.session(lease_of(&self.step)).await?;
+        let Committed { is_applied, snapshots } = self.commit_move(&*target).await?;
+        self.engine.note_reply();
+        let is_moved = |entry: &Entry| entry.belongs_to(&self.step.owner) && target.has_added(entry);
+        let has_moved = is_applied || snapshots[0].entries.iter().any(is_moved);
+        let granted = self.entries.len();
+        if has_moved {
+            self.session = target;
+            self.must_move = false;
+            self.watch = None;
+            self.note_entries(&snapshots[0]);
+        }
+        if !has_moved || self.entries.len() < granted {
+            self.set_standing(Standing::Idle);
+        }
+        Ok(())
+    }
+
+    /// Repeats the move until its outcome is known. After an error, no live session but the old one has the entries.
+    async fn commit_move(&mut self, target: &dyn Session) -> Result<Committed, StepError> {
+        let step = &self.step;
+        let change = NameChange::moving(&step.target.name, &step.owner, &self.entries, step.candidate.as_ref());
+        let mut result = target.commit(from_ref(&change)).await;
+        if !result.as_ref().is_err_and(|error| error.effect == Effect::Possible) {
+            return result;
+        }
+        let mut backoff = Backoff::reconnecting();
+        while result.is_err() && self.engine.is_alive(target) {
+            sleep(backoff.next()).await;
+            result = match target.settle().await {
+                Ok(()) => target.commit(from_ref(&change)).await,
+                Err(error) => Err(error),
+            };
+        }
+        // A late move could tie these entries to the lost session, so they must never become a hold.
+        result.inspect_err(|_| self.set_standing(Standing::Idle))
+    }
+}

@@ -1,0 +1,145 @@
+//! A caller with a long lease waits in a shorter session, and moves its entry when its turn comes.
+
+use lockkeeper::simulation::Flavour::{Etcd, Postgres};
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
+use lockkeeper::{HoldState, Keeper, Lease, MultiLock, MultiLockGuard, Refusal};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::*;
+use crate::fixture::{ROUND_TRIP, secs, soon, spawn, timed, until};
+
+const LONG: Lease = Lease::renewed(secs(600));
+
+/// One lock of each kind. Each conflicts with its counterpart in [`rivals`].
+fn kinds(keeper: &Keeper) -> [MultiLock; 5] {
+    let [mutex, fair, writer, _, permit] = rivals(keeper);
+    [mutex, fair, writer, MultiLock::new().read(keeper.rwlock("3")), permit]
+}
+
+fn rivals(keeper: &Keeper) -> [MultiLock; 5] {
+    [
+        MultiLock::new().mutex(keeper.mutex("0")),
+        MultiLock::new().mutex(keeper.fair_mutex("1")),
+        MultiLock::new().write(keeper.rwlock("2")),
+        MultiLock::new().write(keeper.rwlock("3")),
+        MultiLock::new().permit(keeper.semaphore("4").permits(1)),
+    ]
+}
+
+async fn enqueue(site: &Site, lock: MultiLock, name: &str) -> JoinHandle<MultiLockGuard> {
+    let before = site.roles(name).len();
+    let waiter = spawn(async move { lock.lock().await.unwrap() });
+    sleep(secs(1)).await;
+    assert_eq!(site.roles(name).len(), before + 1);
+    waiter
+}
+
+fn moves() -> Matcher {
+    Matcher::kind(CallKind::Commit).containing(", move")
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn a_killed_waiter_delays_others_by_at_most_the_default_lease(flavour: Flavour) {
+    for kind in 0..5 {
+        let site = Site::on(flavour);
+        let [holder, killed, next] = site.processes().await;
+        let held = rivals(&holder)[kind].lock().await.unwrap();
+        enqueue(&site, kinds(&killed)[kind].clone().lease(LONG), &kind.to_string()).await;
+        killed.link.crash();
+        held.unlock().await.unwrap();
+        let (guard, took) = timed(rivals(&next)[kind].lock()).await;
+        assert!(guard.is_ok() && took <= secs(30), "{took:?} for {guard:?}");
+    }
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavour) {
+    for kind in 0..5 {
+        let (site, name) = (Site::on(flavour), kind.to_string());
+        let [holder, patient, next] = site.processes().await;
+        let held = rivals(&holder)[kind].lock().await.unwrap();
+        let waiter = enqueue(&site, kinds(&patient)[kind].clone().lease(LONG), &name).await;
+        let behind = enqueue(&site, rivals(&next)[kind].clone(), &name).await;
+        held.unlock().await.unwrap();
+        let guard = soon("the grant", waiter).await.unwrap();
+        patient.link.partition_for(secs(180));
+        sleep(secs(1_200)).await;
+        assert_eq!(guard.state(), HoldState::Held);
+        assert!(!behind.is_finished(), "two holders");
+        let token = guard.token(&name);
+        guard.unlock().await.unwrap();
+        assert!(soon("the next grant", behind).await.unwrap().token(&name) >= token);
+    }
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn a_free_lock_takes_one_transaction_in_one_session(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let keeper = site.process().await;
+    sleep(secs(60)).await;
+    let opened = keeper.link.count(&Matcher::kind(CallKind::Open));
+    let _guard = keeper.mutex("a").lease(LONG).lock().await.unwrap();
+    assert_eq!(keeper.link.count(&commits("a")), 1);
+    assert_eq!(keeper.link.count(&Matcher::kind(CallKind::Open)), opened + 1);
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
+    for fault in [
+        Fault::Lose,
+        Fault::LoseReply,
+        Fault::DelayRequest(secs(8)),
+        Fault::Refuse(Refusal::NotReady),
+    ] {
+        let site = Site::on(flavour);
+        let [holder, patient, next] = site.processes().await;
+        let held = holder.mutex("0").lock().await.unwrap();
+        let waiter = enqueue(&site, kinds(&patient)[0].clone().lease(LONG), "0").await;
+        let behind = enqueue(&site, rivals(&next)[0].clone(), "0").await;
+        let rule = patient.link.on(moves()).times(1).inject(fault);
+        held.unlock().await.unwrap();
+        let guard = soon("the grant", waiter).await.unwrap();
+        sleep(secs(120)).await;
+        assert_eq!((rule.times_fired(), guard.state()), (1, HoldState::Held), "{fault:?}");
+        assert!(!behind.is_finished(), "two holders after {fault:?}");
+        drop(guard);
+        drop(soon("the next grant", behind).await);
+        site.is_without("0").await;
+    }
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn a_waiter_that_is_cancelled_during_its_move_leaves_nothing(flavour: Flavour) {
+    for fault in [Fault::LoseReply, Fault::DelayRequest(secs(8))] {
+        let site = Site::on(flavour);
+        let [holder, patient] = site.processes().await;
+        let held = holder.mutex("0").lock().await.unwrap();
+        let waiter = enqueue(&site, kinds(&patient)[0].clone().lease(LONG), "0").await;
+        let rule = patient.link.on(moves()).times(1).inject(fault);
+        held.unlock().await.unwrap();
+        soon("the move", rule.fired()).await;
+        waiter.abort();
+        sleep(secs(9)).await;
+        assert!(site.roles("0").is_empty(), "{fault:?}");
+    }
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [holder, patient] = site.processes().await;
+    let held = holder.mutex("0").lock().await.unwrap();
+    let waiter = enqueue(&site, kinds(&patient)[0].clone().lease(LONG), "0").await;
+    let rule = patient.link.on(moves()).times(1).hold_requests();
+    held.unlock().await.unwrap();
+    soon("the move", rule.fired()).await;
+    assert_eq!(holder.force_unlock("0").await, Ok(true));
+    let held = holder.mutex("0").lock().await.unwrap();
+    rule.release();
+    until("a new entry", || site.roles("0").len() == 2).await;
+    sleep(ROUND_TRIP * 10).await;
+    assert!(!waiter.is_finished(), "two holders");
+    drop(held);
+    drop(soon("the grant", waiter).await.unwrap());
+}
