@@ -76,7 +76,7 @@ fn listing(url: &str, identity: &Identity, name: &str) -> String {
 async fn assert_fault(url: &str, expected: &str) -> String {
     let error = lock_at(url).await.unwrap_err();
     assert!(
-        matches!(error, Error::Tls { fault, .. } if fault == expected),
+        matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
         "{error:?}"
     );
     error.to_string()
