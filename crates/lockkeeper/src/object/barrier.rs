@@ -32,7 +32,7 @@ const MAX_PARTIES: u32 = 10_000;
 /// to a replica that had not received an arrival, the round is broken.
 ///
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. On **PostgreSQL**, it survives
-/// a restart, and a failover to a synchronous standby. On all three, a crashed participant breaks the barrier after its
+/// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed participant breaks the barrier after its
 /// [lease](crate::guide::consensus#sessions). So does one that loses its session before the reply to its arrival. If
 /// that arrival had opened the round, the round has no leader, and the next one breaks.
 ///

@@ -49,7 +49,7 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 ///
 /// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members. The candidates of
 /// `etcdctl elect`, Go's `concurrency` package and Curator take part too. On **PostgreSQL**, a term survives a restart,
-/// and a failover to a synchronous standby. On all three, processes are served in arrival order, and a crashed leader
+/// and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, processes are served in arrival order, and a crashed leader
 /// is replaced after its [lease](crate::guide::consensus#sessions).
 ///
 /// ```

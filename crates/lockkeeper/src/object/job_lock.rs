@@ -39,7 +39,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// so skewed client clocks cannot cause a second run. After a **failover** to a replica that had not received the
 /// grant, another run may start.
 ///
-/// On **PostgreSQL**, a run and its period survive a restart, and a failover to a synchronous standby. On **etcd and
+/// On **PostgreSQL**, a run and its period survive a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On **etcd and
 /// ZooKeeper**, they survive the loss of any minority of the members. On all three, a crashed run keeps the lock for
 /// its [lease](crate::guide::consensus#sessions).
 ///

@@ -26,7 +26,7 @@ use crate::service::waiting::SPINNING;
 /// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
-/// a restart, and a failover to a synchronous standby.
+/// a restart, and a failover to a synchronous standby if the old primary stays down until it is a standby.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

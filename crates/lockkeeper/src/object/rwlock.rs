@@ -39,8 +39,8 @@ use crate::service::wait_queue::GuardInner;
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for
 /// [`Mutex`](crate::Mutex). Only writers get a fencing token. After a **failover** to a replica that had not received a
-/// grant, a writer can overlap with other holders. That cannot happen on etcd and ZooKeeper, or on PostgreSQL with a
-/// synchronous standby.
+/// grant, a writer can overlap with other holders. That cannot happen on etcd and ZooKeeper, or in a
+/// [safe failover](crate::guide::postgres#when-the-server-fails) of PostgreSQL.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

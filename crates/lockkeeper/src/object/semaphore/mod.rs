@@ -40,7 +40,7 @@ const MAX_HELD: u32 = 1_000;
 /// permits are not exclusive.
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
-/// a restart, and a failover to a synchronous standby. On all three, a crashed holder's permits become available after
+/// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed holder's permits become available after
 /// its [lease](crate::guide::consensus#sessions), and the counts may briefly include the permits of an attempt that is
 /// then refused. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the permits, and must be given the same
 /// total.

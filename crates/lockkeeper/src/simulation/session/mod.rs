@@ -62,11 +62,7 @@ impl Default for SessionOptions {
         let config = default_config();
         Self {
             session_limits: (Duration::ZERO, Duration::MAX),
-            max_waiting_timeout: if std::env::var("OLD").is_ok() {
-                Duration::MAX
-            } else {
-                DEFAULT_LEASE
-            },
+            max_waiting_timeout: DEFAULT_LEASE,
             response_limit: config.options.response_limit,
         }
     }

@@ -224,7 +224,11 @@ impl Contender {
             self.store_period().await?;
         }
         Ok(match &self.standing {
-            Standing::Idle => Acquired::Busy(Busy::until(None)),
+            Standing::Idle => {
+                // A waiter whose grant has just vanished has no watch, so it must ask again at once.
+                self.wake_waiter();
+                Acquired::Busy(Busy::until(None))
+            }
             Standing::Waiting { busy, .. } => Acquired::Busy(*busy),
             Standing::Holding(tokens) => {
                 let since = self.engine.now();
