@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::guard::hold_methods;
+use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
 use crate::engine::{Layout, job_lock_in};

@@ -6,6 +6,7 @@ mod blocking;
 mod candidacy;
 mod election;
 mod guard;
+mod guard_methods;
 mod hold_handle;
 mod job_lock;
 mod latch;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 
-use super::guard::{Holds, all_of, hold_methods};
+use super::guard::{Holds, all_of};
+use super::guard_methods::hold_methods;
 use super::mutex::Mutex;
 use super::options::{Options, QueueRef, hold_options};
 use super::rwlock::RwLock;

@@ -6,7 +6,7 @@ use super::options::{Options, QueueRef, hold_options};
 use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::object::guard::hold_methods;
+use crate::object::guard_methods::hold_methods;
 use crate::service::hold::Unlocked;
 use crate::service::wait_queue::GuardInner;
 use crate::service::waiting::SPINNING;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::guard::hold_methods;
+use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, hold_options, sibling};
 use crate::engine::{READER, WRITER};
 use crate::error::Error;

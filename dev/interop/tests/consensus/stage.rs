@@ -110,9 +110,11 @@ impl Stage {
 
     /// Acquires the object with Lockkeeper. A `wait` of zero makes one attempt.
     pub(crate) async fn acquire_with(self, keeper: Keeper, caller: usize, wait: Duration) -> Result<Held, Error> {
+        // With the longer lease, a waiter on etcd moves its key to another session.
+        let lease = lockkeeper::Lease::renewed(Duration::from_secs([30, 600][caller % 2]));
         macro_rules! held {
             ($handle:expr, $acquire:ident $(, $token:ident)?) => {{
-                let guard = $handle.max_wait(wait).$acquire().await?;
+                let guard = $handle.lease(lease).max_wait(wait).$acquire().await?;
                 Held {
                     token: None$(.or(Some(guard.$token().get())))?,
                     release: Box::pin(async move {

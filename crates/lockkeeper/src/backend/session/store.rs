@@ -92,6 +92,9 @@ pub(crate) trait Session: NameAccess {
     /// Whether the key of the entry is one that this session has made.
     fn has_added(&self, entry: &Entry) -> bool;
 
+    /// Notes that another session has taken over these entries. If a failover undoes that, this one removes them.
+    fn note_moved(&self, _entries: &[Entry]) {}
+
     /// The tokens of a grant at this revision. They exceed all tokens of the name's earlier grants.
     fn tokens_at(&self, revision: u64) -> TokenBlock;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 pub use counting::CountingSemaphore;
 
-use super::guard::hold_methods;
+use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, hold_options};
 use crate::engine::{Action, SEMAPHORE};
 use crate::error::Error;

@@ -57,7 +57,7 @@ CREATE TABLE lockkeeper.counter (
     last bigint NOT NULL
 ) WITH (fillfactor = 50);
 
--- Who holds and who waits, in the order of each queue. `since` is when the caller joined the queue.
+-- Who holds and who waits, in the order of each queue. `since` is when the row was stored.
 CREATE VIEW lockkeeper.holders AS
 SELECT e.name,
     CASE e.role WHEN 'applicant' THEN 'permit' WHEN 'cooldown' THEN 'job' ELSE e.role END AS kind,

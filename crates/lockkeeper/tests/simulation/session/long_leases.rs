@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, secs, soon, spawn, timed, until};
+use crate::fixture::{ROUND_TRIP, locking, secs, soon, spawn, timed, until};
 
 const LONG: Lease = Lease::renewed(secs(600));
 
@@ -142,4 +142,20 @@ async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) 
     assert!(!waiter.is_finished(), "two holders");
     drop(held);
     drop(soon("the grant", waiter).await.unwrap());
+}
+
+#[test(paused, model = [Etcd, Postgres])]
+async fn a_waiter_whose_move_keeps_being_refused_leaves_the_queue(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let [holder, patient] = site.processes().await;
+    let held = holder.mutex("a").lock().await.unwrap();
+    let waiter = locking(&patient.mutex("a").lease(LONG));
+    until("the waiter", || site.roles("a").len() == 2).await;
+    let lost = patient.link.on(moves()).times(1).inject(Fault::Lose);
+    held.unlock().await.unwrap();
+    soon("the move", lost.fired()).await;
+    patient.link.on(moves()).refuse(Refusal::OutOfMemory);
+    let error = soon("the refusal", waiter).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("out of memory"), "{error}");
+    site.is_without("a").await;
 }

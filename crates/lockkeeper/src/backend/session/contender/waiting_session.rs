@@ -48,6 +48,7 @@ impl Contender {
         let has_moved = is_applied || snapshots[0].entries.iter().any(is_moved);
         let granted = self.entries.len();
         if has_moved {
+            self.session.note_moved(&self.entries);
             self.session = target;
             self.must_move = false;
             self.watch = None;
@@ -68,7 +69,16 @@ impl Contender {
             return result;
         }
         let mut backoff = Backoff::reconnecting();
-        while result.is_err() && self.engine.is_alive(target) {
+        while let Err(error) = &result
+            && self.engine.is_alive(target)
+        {
+            if !error.is_transient() {
+                // Repeating may never help, as on a full server. Removing the old entries rules the move out too.
+                self.set_standing(Standing::Idle);
+                if self.session.remove(&change.remove).await == Ok(change.remove.len()) {
+                    break;
+                }
+            }
             sleep(backoff.next()).await;
             result = match target.settle().await {
                 Ok(()) => target.commit(from_ref(&change)).await,

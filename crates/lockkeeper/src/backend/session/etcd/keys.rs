@@ -12,7 +12,8 @@
 //!
 //! An entry's position is its create revision, as in Go's `concurrency` package. After an upgrade or downgrade it is
 //! part of the key instead, as `ROLE@POSITION`. Readers and writers are under `NAME/read/` and `NAME/write/`, like
-//! those of Go's experimental `RWMutex`.
+//! those of Go's experimental `RWMutex`. That recipe cannot share a name with them, because it orders keys by their last
+//! write, and a change of the lease is one.
 
 use std::time::Duration;
 

@@ -274,6 +274,10 @@ impl Session for PostgresSession {
         RowKey::numbers_of(entry).0 == self.id && !self.is_restored(entry)
     }
 
+    fn note_moved(&self, entries: &[Entry]) {
+        self.note_removal(entries);
+    }
+
     fn tokens_at(&self, revision: u64) -> TokenBlock {
         TokenBlock {
             first: revision,

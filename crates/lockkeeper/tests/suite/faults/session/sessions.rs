@@ -91,3 +91,31 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore
     let (message, address) = (waited.unwrap_err().to_string(), site.relay.address().to_string());
     assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }
+
+#[test(multi_thread, wire = [super::ETCD, SessionStore::Postgres])]
+async fn only_a_holder_has_the_session_of_a_long_lease(store: SessionStore) {
+    let site = Site::on(store).await;
+    let (keeper, other) = (site.keeper().await, site.keeper().await);
+    let election =
+        |keeper: &lockkeeper::Keeper, candidate| keeper.election("a").candidate(candidate).lease(Lease::renewed(HOUR));
+    let (first, next) = (
+        election(&other, "first").campaign().await.unwrap(),
+        election(&keeper, "next"),
+    );
+    let waiter = spawn(async move { next.campaign().await });
+    has_waiters(&other, "a", 1).await;
+    let left = other.inspect("a").await.unwrap().waiting[0].time_left.unwrap();
+    assert!(
+        left <= Lease::default().duration(),
+        "a killed waiter would stay for {left:?}"
+    );
+
+    first.unlock().await.unwrap();
+    let guard = waiter.await.unwrap().unwrap();
+    let leader = other.election("a").leader().await.unwrap().unwrap();
+    assert_eq!((&*leader.candidate, leader.term), ("next", guard.token()));
+    assert!(
+        leader.time_left.unwrap().min(guard.remaining()) > HOUR / 2,
+        "{leader:?}"
+    );
+}

@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, mutex, next_heartbeat, quiet, site};
 use crate::fixture::spawn;
 
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
@@ -167,4 +167,27 @@ async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
         .await;
     site.wait_for_rows("SELECT name FROM lockkeeper.holders", &["kept"])
         .await;
+}
+
+/// The entry returns to the session in which its caller waited, as on a standby that lacked the last commits.
+#[test(stores, multi_thread)]
+async fn an_undone_move_does_not_block_the_name() {
+    let site = site().await;
+    let (keeper, other) = (site.keeper().await, site.keeper().await);
+    let _keeps_the_session_open = keeper.mutex("b").lock().await.unwrap();
+    let held = lock(&other, "a").await;
+    let waiting = mutex(&keeper, "a");
+    let waiter = spawn(async move { waiting.lock().await });
+    site.sql("CREATE TABLE lockkeeper.standby (LIKE lockkeeper.entry)")
+        .await;
+    let copy = "INSERT INTO lockkeeper.standby
+        SELECT e.* FROM lockkeeper.entry e JOIN lockkeeper.session s ON s.id = e.session
+        WHERE name = 'a' AND timeout = '30s' RETURNING id";
+    wait_until("the waiter", PATIENCE, async || !site.sql(copy).await.is_empty()).await;
+    held.unlock().await.unwrap();
+    let guard = waiter.await.unwrap().unwrap();
+    site.sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")
+        .await;
+    drop(guard);
+    lock(&keeper, "a").await.unlock().await.unwrap();
 }

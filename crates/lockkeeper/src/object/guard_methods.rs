@@ -1,0 +1,157 @@
+//! The public methods that all guards have.
+
+/// Implements `Debug` and the common methods for a guard that wraps its [`Holds`](super::guard::Holds).
+///
+/// An `exclusive` guard has one name and a token, a `shared` one has only the name, and a `set` has neither. `Error` and
+/// `Unlocked` must be in scope, because the documentation links to them.
+macro_rules! hold_methods {
+    (exclusive $guard:ident) => {
+        impl $guard {
+            /// The fencing token. Send it with every write to the protected resource.
+            #[must_use]
+            pub fn token(&self) -> $crate::Token {
+                self.0.token
+            }
+        }
+
+        hold_methods!(@named $guard);
+        hold_methods!(@all $guard, $crate::Token, Self::token);
+    };
+    (shared $guard:ident) => {
+        hold_methods!(@named $guard);
+        hold_methods!(set $guard);
+    };
+    (set $guard:ident) => {
+        hold_methods!(@all $guard, (), |_| ());
+    };
+    (@named $guard:ident) => {
+        impl $guard {
+            /// The name of the object.
+            #[must_use]
+            pub fn name(&self) -> &str {
+                self.0.hold.target().name.as_str()
+            }
+
+            /// The owner id. It is enough to release the hold, so keep it out of logs.
+            #[must_use]
+            pub fn owner(&self) -> &str {
+                self.0.hold.owner().as_str()
+            }
+        }
+    };
+    (@all $guard:ident, $token:ty, $token_of:expr) => {
+        impl $guard {
+            /// The time until the current deadline by the local clock, or zero if the hold is lost.
+            ///
+            /// Each renewal moves the deadline.
+            #[must_use]
+            pub fn remaining(&self) -> std::time::Duration {
+                $crate::object::guard::Holds::least_remaining(&self.0)
+            }
+
+            /// Whether the hold is held, doubtful or lost. This sends no request. A lost hold stays lost.
+            ///
+            /// With a fixed lease on Redis, a forced unlock goes unnoticed until [`extend`](Self::extend),
+            /// [`unlock`](Self::unlock) or the deadline.
+            #[must_use]
+            pub fn state(&self) -> $crate::HoldState {
+                $crate::object::guard::Holds::worst_state(&self.0)
+            }
+
+            /// Completes when the hold is lost, at the deadline at the latest.
+            ///
+            /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
+            pub fn lost(&self) -> impl Future<Output = $crate::LossReason> + Send + use<> {
+                self.handle().lost()
+            }
+
+            /// Returns a read-only view of the hold that does not keep it alive.
+            #[must_use]
+            pub fn handle(&self) -> $crate::HoldHandle<$token> {
+                $crate::HoldHandle::new($crate::object::guard::Holds::parts(&self.0), $token_of(self))
+            }
+
+            /// Extends the lease to at least `duration` from now.
+            ///
+            /// This never shortens the lease, and can be called repeatedly.
+            ///
+            /// The deadline is earlier than the lease's end by the drift allowance and the margin. A maximum hold time
+            /// still applies. [`remaining`](Self::remaining) returns the resulting time.
+            ///
+            /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the [session](crate::guide::consensus#sessions) of
+            /// its first lease. The deadline is never further away than that lease, and rises with each heartbeat.
+            ///
+            /// # Errors
+            /// - [`Error::Invalid`] if `duration` is not a valid lease. No request is sent.
+            /// - [`Error::Lost`] if the hold is lost.
+            /// - [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm in time. The previous
+            ///   deadline still applies.
+            ///
+            /// # Cancelling
+            /// The lease may or may not have been extended on the server. The guard keeps its previous deadline.
+            pub async fn extend(&self, duration: std::time::Duration) -> Result<(), Error> {
+                $crate::object::guard::extend_all($crate::object::guard::Holds::parts(&self.0), duration).await
+            }
+
+            /// Releases the hold and returns the outcome.
+            ///
+            /// If the reply is lost, the release is retried. If the first request had succeeded, the retry finds
+            /// nothing and the result is [`Unlocked::Ended`].
+            ///
+            /// # Errors
+            /// - [`Error::Lost`] if the hold was already lost, or if the server has no record of it after a forced
+            ///   unlock or a data loss.
+            /// - [`Error::OutcomeUnknown`] if the server did not reply while the hold lasted. The release is retried in
+            ///   the background until it is confirmed or the lease expires.
+            ///
+            /// # Cancelling
+            /// The release continues in the background.
+            pub async fn unlock(self) -> Result<Unlocked, Error> {
+                $crate::object::guard::Holds::release(self.0).await
+            }
+
+            /// Like [`Mutex::run`](crate::Mutex::run), under this guard, which is released when the work ends.
+            ///
+            /// # Errors
+            /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
+            ///
+            /// # Cancelling
+            /// The work is dropped, and then the hold is released in the background.
+            pub async fn run<T, E, F>(self, work: impl FnOnce($crate::HoldHandle<$token>) -> F) -> Result<T, E>
+            where
+                F: Future<Output = Result<T, E>>,
+                E: From<Error>,
+            {
+                let handle = self.handle();
+                $crate::object::work::run_under(self.0, || work(handle)).await
+            }
+
+            /// Like [`Mutex::carry`](crate::Mutex::carry), under this guard, which is released when the work ends.
+            ///
+            /// # Errors
+            /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
+            ///
+            /// # Panics
+            /// If the work panics, the hold is released and the panic continues in the caller.
+            ///
+            /// # Cancelling
+            /// Once the future has been polled, the work runs to its end under the hold. Its result is dropped.
+            pub async fn carry<T, E, F>(self, work: impl FnOnce($crate::HoldHandle<$token>) -> F) -> Result<T, E>
+            where
+                F: Future<Output = Result<T, E>> + Send + 'static,
+                T: Send + 'static,
+                E: From<Error> + Send + 'static,
+            {
+                let work = work(self.handle());
+                $crate::object::work::carry_under(self.0, work).await
+            }
+        }
+
+        impl std::fmt::Debug for $guard {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                self.handle().debug(stringify!($guard), f)
+            }
+        }
+    };
+}
+pub(super) use hold_methods;
