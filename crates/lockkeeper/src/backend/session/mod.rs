@@ -233,6 +233,8 @@ impl SessionEngine {
                 return Ok(Reply::Renewed(join_all(replies).await));
             }
             Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            // All entries have ended with their sessions. After an error, the release would be retried for a lease.
+            Step::Release(_) if self.closed.initialized() => return Ok(Reply::Released(Released::NotThere)),
             Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }

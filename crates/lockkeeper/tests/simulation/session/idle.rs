@@ -184,3 +184,32 @@ async fn a_session_that_was_slow_to_open_keeps_its_first_hold(flavour: Flavour) 
         assert_eq!(guard.state(), HoldState::Held, "{delay:?}");
     }
 }
+
+/// A task that is left would keep the keeper's thread and its connections.
+#[test(paused, model = Flavour::ALL)]
+async fn guards_that_outlive_their_closed_keeper_leave_no_task(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let process = fresh(&site);
+    let expired = process
+        .mutex("expired")
+        .lease(Lease::fixed(secs(30)))
+        .lock()
+        .await
+        .unwrap();
+    sleep(secs(31)).await;
+    let guards = (
+        expired,
+        process.mutex("mutex").lock().await.unwrap(),
+        process.rwlock("read").read().await.unwrap(),
+        process.semaphore("permits").permits(1).acquire().await.unwrap(),
+        process.job_lock("job").at_least(secs(60)).try_start().await.unwrap(),
+    );
+    assert!(!process.close().await.timed_out);
+    sleep(secs(1)).await;
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let before = tasks();
+    drop(guards);
+    sleep(ROUND_TRIP).await;
+    assert_eq!(tasks(), before);
+    assert!(!process.close().await.timed_out);
+}
