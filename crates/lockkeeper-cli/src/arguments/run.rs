@@ -58,12 +58,16 @@ With --any, lockkeeper acquires only one of the NAMEs, whichever is free, and LO
 
 If the lock is lost, COMMAND's group gets SIGTERM, and SIGKILL before the key can expire on the server. If the key \
 is already gone, as after unlock --force, SIGKILL follows at once. If lockkeeper is killed or stalls for too long, a \
-small guardian process kills the group. The lock is released when COMMAND itself exits. Processes that it leaves \
-behind keep running without the lock. As process 1 of a container, lockkeeper reaps them when they exit.
+small guardian process kills the group.
 
-A process that starts its own session or process group cannot be stopped this way. Neither can a process that changes \
-its user, as sudo and setuid programs do, unless lockkeeper runs as root. The latter keeps running after the lock is \
-lost, and lockkeeper prints a warning. Run lockkeeper as that user instead: sudo lockkeeper run NAME -- COMMAND.
+If COMMAND ends by itself, the lock is released at once. Processes that it leaves behind keep running without the lock. \
+After SIGTERM, SIGINT, SIGHUP or SIGQUIT, lockkeeper instead renews the lock until COMMAND's whole group has exited, \
+because a shell dies at once while its child may still be working. It sets no time limit for that.
+
+A process that starts its own session or process group is neither signalled nor awaited. timeout does that, so write \
+timeout --foreground in a script. A process that changes its user, as sudo and setuid programs do, cannot be stopped \
+unless lockkeeper runs as root. It keeps running after the lock is lost, and lockkeeper prints a warning. \
+Run lockkeeper as that user instead: sudo lockkeeper run NAME -- COMMAND.
 
 After a second of waiting, lockkeeper prints who holds the lock. --wait is honoured even if the server or the name \
 lookup stops responding, and --wait 0 gets two seconds. Only a server that replied in the last 400ms of the \
@@ -73,7 +77,8 @@ the release. If that fails, the lock expires with its lease.
 
 --at-least is for a job that cron starts on several machines, but that should run once per period. The period is \
 stored before COMMAND starts, so it also counts if COMMAND fails or the machine crashes. If COMMAND cannot be started, \
-the period is revoked. Use --fixed --lease to limit the duration of a run.
+the period is revoked. Use --fixed --lease to limit the duration of a run. With --busy-code 0, the retry of a failed \
+run exits with 0 without running COMMAND, so a Kubernetes Job would count as successful.
 
 On PostgreSQL, etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its \
 session expires. The session timeout is --lease but at least 2s. It counts from \

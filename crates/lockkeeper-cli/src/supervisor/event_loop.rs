@@ -1,4 +1,4 @@
-//! The supervisor's event loop, from the start of the command to its exit.
+//! The supervisor's event loop, from the start of the command to its end.
 
 use super::alarm::{self, Alarm};
 use super::ended::{CommandEnd, Termination};
@@ -8,7 +8,7 @@ use super::launch::Launch;
 use super::moment::Moment;
 use super::orphans;
 use super::permission::unsignallable;
-use super::signals::Signals;
+use super::signals::{FORWARDED, Signals};
 use super::terminal::Terminal;
 use super::waker::Waker;
 use crate::output::print_error;
@@ -18,9 +18,13 @@ use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, WaitIdStatus, waitid};
 use std::ffi::OsString;
 use std::io;
+use std::time::Duration;
 
 /// The signals that ask a program to terminate.
 const TERMINATING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
+
+/// How long the wait for the rest of the command's group lasts before it is reported.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// A running command and the state of its supervision.
 pub(super) struct EventLoop<'a, H> {
@@ -37,6 +41,10 @@ pub(super) struct EventLoop<'a, H> {
     /// Whether a process that cannot be stopped was reported.
     reported: bool,
     asked_to_end: bool,
+    /// The status of the command, if it was reaped so that the rest of its group can be awaited.
+    reaped: Option<WaitIdStatus>,
+    /// When that wait is reported.
+    explain_at: Option<Moment>,
 }
 
 /// A hold that was lost.
@@ -69,15 +77,16 @@ impl<'a, H: Hold> EventLoop<'a, H> {
             loss: None,
             reported: false,
             asked_to_end: false,
+            reaped: None,
+            explain_at: None,
         }
     }
 
     pub(super) fn run(mut self, environment: &[(OsString, OsString)]) -> io::Result<CommandEnd> {
         let watched = self.watch(environment);
         if watched.is_err() {
-            // The command must not run unsupervised. SIGKILL cannot be caught, so the wait below returns.
+            // The command must not run unsupervised. SIGKILL cannot be caught, so the wait for its exit returns.
             self.signal_group(Signal::SIGKILL);
-            waitid(self.leader(), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
         }
         let ended = self.finish();
         watched.and(ended)
@@ -87,17 +96,29 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         self.follow_hold()?;
         self.lend_terminal();
         self.launch.open_gate(environment)?;
+        self.supervise_until(Self::has_exited)?;
+        if self.loss.is_none() && self.was_signalled()? {
+            // A shell dies of a signal at once, while the program that it has started may still be working.
+            self.reaped = wait(self.leader(), WaitIdOptions::EXITED)?;
+            self.explain_at = Some(Moment::now().after(EXPLAIN_AFTER));
+            self.supervise_until(Self::is_group_empty)?;
+        }
+        Ok(())
+    }
+
+    /// Forwards signals and follows the hold until `is_done`.
+    fn supervise_until(&mut self, is_done: fn(&Self) -> io::Result<bool>) -> io::Result<()> {
         loop {
-            let signal = self.signals.next()?;
-            if self.has_ended()? {
-                // The signal arrived too late for the command. Leave it for the supervisor's next wait.
-                self.signals.put_back(signal);
-                return Ok(());
-            }
-            if let Some(signal) = signal {
+            // Checked first, so that every signal that was sent before the end is still handled.
+            let is_done = is_done(self)?;
+            if let Some(signal) = self.signals.next()? {
                 self.handle_signal(signal)?;
                 continue;
             }
+            if is_done {
+                return Ok(());
+            }
+            self.explain_wait();
             self.waker.clear();
             self.follow_hold()?;
             alarm::sleep(&[self.signals, self.waker, self.alarm])?;
@@ -111,7 +132,10 @@ impl<'a, H: Hold> EventLoop<'a, H> {
             match self.hold.status() {
                 HoldStatus::Held { stop_at, kill_at } if now < stop_at => {
                     self.guardian.limit(kill_at);
-                    return self.alarm.set(Some(next_check(now, stop_at)));
+                    let check = next_check(now, stop_at);
+                    return self
+                        .alarm
+                        .set(Some(self.explain_at.map_or(check, |due| due.min(check))));
                 }
                 HoldStatus::Held { kill_at, .. } | HoldStatus::Lost { kill_at } => {
                     self.begin_stopping(kill_at);
@@ -159,6 +183,17 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
+    /// Says why the program has outlived its command, once that is due.
+    fn explain_wait(&mut self) {
+        if self.explain_at.take_if(|due| *due <= Moment::now()).is_some() {
+            let group = self.group();
+            print_error(format_args!(
+                "COMMAND has exited, but the lock is held until its process group {group} is empty; \
+                 kill -s KILL -- -{group} ends it"
+            ));
+        }
+    }
+
     fn check_children(&mut self) -> io::Result<()> {
         if self.guarded && !self.guardian.check()? {
             self.guarded = false;
@@ -168,7 +203,8 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
         orphans::reap(&[self.launch.group(), self.guardian.id()]);
         let changes = WaitIdOptions::STOPPED | WaitIdOptions::CONTINUED | WaitIdOptions::NOHANG;
-        while let Some(change) = wait(self.leader(), changes)? {
+        let supervised = self.reaped.map_or(self.leader(), |_| self.members());
+        while let Some(change) = wait(supervised.clone(), changes)? {
             self.stopped = change.stopped();
             let signal = change
                 .stopping_signal()
@@ -254,12 +290,37 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
-    fn has_ended(&self) -> io::Result<bool> {
+    /// The command's status, if it has exited. It stays a zombie.
+    fn exit_status(&self) -> io::Result<Option<WaitIdStatus>> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        Ok(wait(self.leader(), options)?.is_some())
+        wait(self.leader(), options)
     }
 
-    /// Cleans up after the command has exited. Reaps it late, so that its group id cannot be reused meanwhile.
+    fn has_exited(&self) -> io::Result<bool> {
+        Ok(self.exit_status()?.is_some())
+    }
+
+    /// Whether the command was asked to end, or has died of a signal such as Ctrl-C. Otherwise it has ended by itself.
+    fn was_signalled(&self) -> io::Result<bool> {
+        let cause = self.exit_status()?.as_ref().and_then(WaitIdStatus::terminating_signal);
+        Ok(self.asked_to_end || FORWARDED.iter().any(|signal| Some(*signal as i32) == cause))
+    }
+
+    /// Reaps the members of the group that have exited, and returns whether none is left.
+    ///
+    /// The supervisor adopts orphans, so each member is its child or descends from one.
+    fn is_group_empty(&self) -> io::Result<bool> {
+        loop {
+            match waitid(self.members(), WaitIdOptions::EXITED | WaitIdOptions::NOHANG) {
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(false),
+                Err(Errno::CHILD) => return Ok(true),
+                Err(problem) => return Err(problem.into()),
+            }
+        }
+    }
+
+    /// Cleans up after the command has ended. Reaps it late, so that its group id cannot be reused meanwhile.
     fn finish(mut self) -> io::Result<CommandEnd> {
         // The guardian may have killed the command before the supervisor noticed the loss.
         let held = matches!(self.hold.status(), HoldStatus::Held { stop_at, .. } if Moment::now() < stop_at);
@@ -269,7 +330,10 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
         let leader = self.leader();
         self.guardian.dismiss()?;
-        let status = wait(leader, WaitIdOptions::EXITED)?;
+        let status = match self.reaped {
+            None => wait(leader, WaitIdOptions::EXITED)?,
+            reaped => reaped,
+        };
         let termination = termination(self.launch.exec_error(), status);
         if let Some(terminal) = &mut self.terminal {
             terminal.take_back();
@@ -295,6 +359,10 @@ impl<'a, H: Hold> EventLoop<'a, H> {
     fn leader(&self) -> WaitId<'static> {
         WaitId::Pid(self.launch.group())
     }
+
+    fn members(&self) -> WaitId<'static> {
+        WaitId::Pgid(Some(self.launch.group()))
+    }
 }
 
 fn termination(exec_error: Option<io::Error>, status: Option<WaitIdStatus>) -> Termination {
@@ -308,9 +376,9 @@ fn termination(exec_error: Option<io::Error>, status: Option<WaitIdStatus>) -> T
     }
 }
 
-fn wait(leader: WaitId<'static>, options: WaitIdOptions) -> io::Result<Option<WaitIdStatus>> {
+fn wait(children: WaitId<'static>, options: WaitIdOptions) -> io::Result<Option<WaitIdStatus>> {
     loop {
-        match waitid(leader.clone(), options) {
+        match waitid(children.clone(), options) {
             Err(Errno::INTR) => {}
             // A process that has exited has no stops to report.
             Err(Errno::CHILD) if !options.contains(WaitIdOptions::EXITED) => return Ok(None),

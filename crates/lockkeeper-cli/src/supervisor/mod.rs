@@ -1,7 +1,7 @@
 //! Runs a command while a lock is held, and stops it when the lock is lost.
 //!
 //! The command behaves as if it had been started directly. It has its own process group, can use the terminal, and
-//! receives the signals that are sent to the supervisor. As process 1, the supervisor also reaps orphans.
+//! receives the signals that are sent to the supervisor. The supervisor also adopts and reaps its orphans.
 //!
 //! ```text
 //! lockkeeper ── guardian          own session; kills the group when lockkeeper dies or stalls
@@ -99,6 +99,7 @@ impl Supervisor {
     ///
     /// A system call failed, for example for lack of file descriptors.
     pub fn prepare() -> io::Result<Self> {
+        orphans::adopt()?;
         Ok(Self {
             signals: Signals::prepare()?,
             waker: Waker::new()?,
@@ -174,7 +175,8 @@ impl Supervisor {
     ///
     /// The command gets the terminal if standard input is the terminal and the supervisor is in the foreground. Signals
     /// are forwarded to its process group. If the lock is lost, the group gets SIGTERM at once, and SIGKILL at the
-    /// hold's `kill_at`.
+    /// hold's `kill_at`. If a signal has ended the command, or has asked it to end, the run lasts until the group is
+    /// empty.
     ///
     /// # Errors
     ///

@@ -1,7 +1,13 @@
-//! Reaps the processes that the kernel gives to process 1 of a container when their parents exit.
+//! Adopts and reaps the command's descendants whose parents have exited.
 
 use super::permission::processes;
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, set_child_subreaper, waitid};
+use std::io;
+
+/// Makes orphans the children of this process, which can then wait for them.
+pub(super) fn adopt() -> io::Result<()> {
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
 
 /// Reaps every child that has exited, except the `supervised` ones, whose status and id are still needed.
 pub(super) fn reap(supervised: &[Pid]) {

@@ -13,7 +13,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// The signals that are forwarded to the command's group.
-const FORWARDED: [Signal; 9] = [
+pub(super) const FORWARDED: [Signal; 9] = [
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -78,13 +78,6 @@ impl Signals {
             return Ok(Some(signal));
         }
         self.read()
-    }
-
-    /// Puts a signal back, so that `next` returns it again.
-    pub(super) fn put_back(&self, signal: Option<Signal>) {
-        if let Some(signal) = signal {
-            self.set_aside.borrow_mut().push_front(signal);
-        }
     }
 
     fn read(&self) -> io::Result<Option<Signal>> {

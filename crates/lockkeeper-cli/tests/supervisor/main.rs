@@ -12,6 +12,7 @@ mod password;
 mod pausing;
 mod processes;
 mod screen;
+mod scripts;
 mod signals;
 mod stage;
 mod stand_in;

@@ -1,6 +1,6 @@
 //! The pause after a command has exited, as between two terms.
 
-use crate::processes::{eventually, runs};
+use crate::processes::{eventually, is_reaped};
 use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ fn pausing(stage: &Stage, milliseconds: u64) -> Running {
     std::fs::write(stage.path("pause"), milliseconds.to_string()).expect("written");
     let running = stage.script("echo $$ >command; exit 5");
     let command = stage.await_processes("command")[0];
-    eventually("the command's end", || !runs(command));
+    eventually("the command's end", || is_reaped(command));
     running
 }
 

@@ -25,6 +25,11 @@ pub(crate) fn runs(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))
 }
 
+/// Whether the process has exited and was reaped.
+pub(crate) fn is_reaped(process: i32) -> bool {
+    status(process).is_none()
+}
+
 /// Whether it is stopped.
 pub(crate) fn is_stopped(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| state == 'T')

@@ -1,27 +1,22 @@
-//! `run` and `elect` as the process that adopts orphans, as process 1 of a container does.
+//! `run` and `elect` adopt the command's orphans, and reap them.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use lockkeeper_testkit::{Need, RedisServer};
+use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Program, lockkeeper, preloadable, until};
+use super::stage::{Program, lockkeeper, until};
 
 #[test(wire)]
 fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     // Each orphan prints its id. Half of them die of a real-time signal.
     const SCRIPT: &str = "for n in $(seq 25); do (sh -c 'echo $$' &); (sh -c 'echo $$; kill -40 $$' &); done; \
                           read line; exit 7";
-    needs!(Need::CCompiler);
     let server = RedisServer::start();
-    let library = preloadable(&server, "subreaper");
     for words in [&["run", "job"][..], &["elect", "--once", "chief"]] {
         let mut command = lockkeeper(&server);
-        command
-            .env("LD_PRELOAD", &library)
-            .args(words)
-            .args(["--", "sh", "-c", SCRIPT]);
+        command.args(words).args(["--", "sh", "-c", SCRIPT]);
         let mut program = Program(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let orphans = BufReader::new(program.0.stdout.take().unwrap()).lines().take(50);
         let orphans: Vec<_> = orphans.map(|id| format!("/proc/{}", id.unwrap())).collect();
@@ -35,10 +30,8 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
 
 #[test(wire)]
 fn a_candidate_reaps_orphans_between_its_terms() {
-    needs!(Need::CCompiler);
     let server = RedisServer::start();
     let mut command = lockkeeper(&server);
-    command.env("LD_PRELOAD", preloadable(&server, "subreaper"));
     // The orphan exits once the command has been reaped.
     let script = "(while [ -e /proc/$$ ]; do sleep 0.02; done) & echo $!";
     command.args(["elect", "chief", "--", "sh", "-c", script]);

@@ -1,0 +1,124 @@
+//! A script that a signal ends at once, while the service that it has started needs time to stop.
+
+use crate::processes::{eventually, is_reaped, is_stopped, runs};
+use crate::screen::Screen;
+use crate::stage::{LONG_LEASE, Running, Stage};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// It logs the signals that it gets, and stops only when the file `go` appears or its folder is removed.
+const SERVICE: &str = r#"
+for name in HUP INT TERM USR1 USR2; do trap "echo $name >>signals" $name; done
+echo $PPID $$ >ready
+while [ -e ready ] && [ ! -e go ]; do sleep 0.02; done
+"#;
+
+/// Shells differ in whether they outlast SIGINT, so `sleep` takes the place of this one.
+const SCRIPT: &str = "env --default-signal=INT sh service & exec sleep 300";
+
+/// Starts the script, and returns the ids of the script and of the service.
+fn start(stage: &Stage) -> (Running, i32, i32) {
+    std::fs::write(stage.path("service"), SERVICE).expect("written");
+    let running = stage.script(SCRIPT);
+    let processes = stage.await_processes("ready");
+    await_sleep(processes[0]);
+    (running, processes[0], processes[1])
+}
+
+fn await_sleep(script: i32) {
+    let name = || std::fs::read_to_string(format!("/proc/{script}/comm"));
+    eventually("the script's last line", || name().is_ok_and(|name| name == "sleep\n"));
+}
+
+/// Only a supervisor that still holds the lock forwards a signal.
+fn assert_is_supervised(stage: &Stage, running: &Running) {
+    running.signal(Signal::SIGUSR2);
+    eventually("a supervisor, without which there are two holders", || {
+        stage.read("signals").contains("USR2")
+    });
+}
+
+#[test]
+fn the_lock_is_held_until_the_group_is_empty() {
+    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
+        let stage = Stage::new(LONG_LEASE, 100);
+        let (running, script, service) = start(&stage);
+        running.signal(signal);
+        eventually("the script's end", || is_reaped(script));
+        assert_is_supervised(&stage, &running);
+        stage.touch("go");
+        assert_eq!(running.code(), Some(128 + signal as i32));
+        assert!(!runs(service), "two holders");
+    }
+}
+
+/// A service manager signals all processes, so the script may have exited before the supervisor reads its own signal.
+#[test]
+fn a_signal_counts_even_if_the_script_has_exited_first() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let (running, script, _) = start(&stage);
+    running.signal(Signal::SIGSTOP);
+    eventually("the stop", || is_stopped(running.number()));
+    running.signal(Signal::SIGTERM);
+    kill(Pid::from_raw(script), Signal::SIGKILL).expect("killed");
+    eventually("the script's end", || !runs(script));
+    running.signal(Signal::SIGCONT);
+    eventually("the script is reaped", || is_reaped(script));
+    assert_is_supervised(&stage, &running);
+    stage.touch("go");
+    assert_eq!(running.code(), Some(137));
+}
+
+#[test]
+fn the_wait_is_explained_and_a_second_signal_does_not_end_it() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let (running, script, _) = start(&stage);
+    running.signal(Signal::SIGTERM);
+    eventually("the script's end", || is_reaped(script));
+    running.signal(Signal::SIGINT);
+    eventually("the second signal", || stage.read("signals").contains("INT"));
+    let group = format!("process group {script}");
+    eventually("the explanation", || stage.read("stderr").contains(&group));
+    assert_is_supervised(&stage, &running);
+    stage.touch("go");
+    assert_eq!(running.code(), Some(143));
+}
+
+#[test]
+fn a_loss_during_the_wait_kills_the_group() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let (running, script, service) = start(&stage);
+    running.signal(Signal::SIGTERM);
+    eventually("the script's end", || is_reaped(script));
+    stage.touch("lose");
+    assert_eq!(running.code(), Some(79));
+    eventually("the service's end", || !runs(service));
+}
+
+#[test]
+fn a_command_that_ends_by_itself_may_leave_a_daemon() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    std::fs::write(stage.path("service"), SERVICE).expect("written");
+    assert_eq!(stage.script("sh service & exit 3").code(), Some(3));
+    assert!(runs(stage.await_processes("ready")[1]));
+}
+
+/// The terminal sends Ctrl-C to the command's group, and not to the supervisor.
+#[test]
+fn after_the_interrupt_key_the_job_waits_and_can_be_suspended() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    std::fs::write(stage.path("service"), SERVICE).expect("written");
+    std::fs::write(stage.path("script"), SCRIPT).expect("written");
+    let mut screen = Screen::shell();
+    let words = stage.words(&["sh", "script"]).join(" ");
+    screen.command(&format!("cd {}; {words}", stage.path("").display()));
+    let script = stage.await_processes("ready")[0];
+    await_sleep(script);
+    screen.type_keys("\u{3}");
+    eventually("the script's end", || is_reaped(script));
+    screen.type_keys("\u{1a}");
+    screen.expect("Stopped");
+    stage.touch("go");
+    screen.command("fg");
+    screen.expect_code(130);
+}
