@@ -8,11 +8,14 @@ use lockkeeper::{
     Candidacy, Effect, Error, HoldHandle, JobGuard, JobRun, Keeper, MultiLock, MultiLockGuard, MutexGuard, Token,
     Unlocked,
 };
+use tokio::time::Instant;
 
 use super::contention::{AcquireError, NO_PERMITS, confirm_server, explain, with_reports};
+use super::login::Refusals;
 use super::print_error;
 use super::request::{LockRequest, LockType};
 use super::timeouts::{Retries, no_reply, with_deadline};
+use crate::arguments::Server;
 use crate::supervisor::HeldName;
 
 /// The acquired locks.
@@ -102,13 +105,18 @@ const MAX_OVERRUN: Duration = Duration::from_secs(1);
 /// Acquires what the request asks for, or explains why that failed.
 pub(super) async fn acquire(
     keeper: &Keeper,
+    server: &Server,
     request: &LockRequest,
-    deadline: Option<tokio::time::Instant>,
+    deadline: Option<Instant>,
 ) -> Result<Acquired, AcquireError> {
     // Most calls enforce the wait themselves. This timeout also limits a single attempt.
     let acquisition = with_deadline(
         deadline.map(|deadline| deadline + MAX_OVERRUN),
-        with_reports(keeper, request, Box::pin(acquire_locks(keeper, request))),
+        with_reports(
+            keeper,
+            request,
+            Box::pin(acquire_with_retries(keeper, server, request, deadline)),
+        ),
     );
     let confirmation = Box::pin(confirm_server(keeper, request, deadline)).shared();
     let acquired = tokio::select! {
@@ -123,6 +131,26 @@ pub(super) async fn acquire(
             confirmation.await?;
             Err(explain(keeper, request, busy.err(), deadline).await)
         }
+    }
+}
+
+/// Acquires the locks, and starts again for as long as the server refuses a login that it has accepted before.
+async fn acquire_with_retries(
+    keeper: &Keeper,
+    server: &Server,
+    request: &LockRequest,
+    deadline: Option<Instant>,
+) -> Result<Option<Acquired>, Error> {
+    let (mut rest, mut refusals) = (request.clone(), Refusals::default());
+    loop {
+        let error = match acquire_locks(keeper, &rest).await {
+            Err(error) if !request.is_single_attempt() => error,
+            outcome => return outcome,
+        };
+        if with_deadline(deadline, refusals.pause_for_retry(server, &error)).await != Some(true) {
+            return Err(error);
+        }
+        rest.wait = deadline.map(|deadline| deadline - Instant::now());
     }
 }
 
@@ -162,7 +190,7 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
                 JobRun::Skipped => None,
             });
         }
-        LockType::Leadership { candidate } => {
+        LockType::Leadership { candidate, .. } => {
             let mut election = with_settings!(keeper.election(first), request);
             if let Some(candidate) = candidate {
                 election = election.candidate(candidate);
@@ -173,7 +201,7 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
     Ok(Some(Acquired::of_all(with_settings!(all, request).lock().await?)))
 }
 
-/// Waits until this process is the leader. It reports an outage, and fails only if retrying cannot help.
+/// Waits until this process is the leader. It reports an outage, and fails on any other error.
 async fn first_term(candidacy: Candidacy) -> Result<Acquired, Error> {
     let (mut changes, mut retries) = (candidacy.clone(), Retries::default());
     loop {

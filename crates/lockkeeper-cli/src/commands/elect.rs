@@ -56,7 +56,8 @@ impl Campaign<'_> {
     /// Waits for the leadership, runs the command and resigns.
     fn next(&self, supervisor: &mut Supervisor) -> AfterTerm {
         let (promise, outcome) = supervisor.promise();
-        let holder = match Holder::start(self.server.clone(), self.request(), supervisor.waker(), promise) {
+        let request = self.request(supervisor.has_launched());
+        let holder = match Holder::start(self.server.clone(), request, supervisor.waker(), promise) {
             Ok(holder) => holder,
             Err(problem) => return AfterTerm::End(failed(problem)),
         };
@@ -114,11 +115,12 @@ impl Campaign<'_> {
         AfterTerm::Term
     }
 
-    fn request(&self) -> LockRequest {
+    fn request(&self, has_led: bool) -> LockRequest {
         LockRequest {
             names: vec![self.arguments.name().to_owned()],
             lock_type: LockType::Leadership {
                 candidate: self.arguments.candidate.clone(),
+                has_led,
             },
             lease: self.arguments.work.to_lease(),
             wait: None,

@@ -131,7 +131,7 @@ async fn hold(
         }
     };
     let acquired = tokio::select! {
-        acquired = acquire(&keeper, &request, deadline) => Some(acquired),
+        acquired = acquire(&keeper, &server, &request, deadline) => Some(acquired),
         _ = &mut finished => None,
     };
     let beyond_the_wait = match &acquired {

@@ -13,6 +13,7 @@ mod elect;
 #[cfg(target_os = "linux")]
 mod holder;
 mod listing;
+mod login;
 mod manual;
 #[cfg(target_os = "linux")]
 mod request;

@@ -36,6 +36,8 @@ pub(super) enum LockType {
     },
     Leadership {
         candidate: Option<String>,
+        /// Whether this process has had a term before.
+        has_led: bool,
     },
 }
 

@@ -11,7 +11,7 @@ use super::server::{DEFAULT_CONNECT_TIMEOUT, connect_for, connect_lazily};
 use crate::arguments::Server;
 
 /// The pause between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the clean-up may take beyond `--wait`, on a server that replied at the end of the wait.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -60,7 +60,10 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
-    if request.wait.is_none() && matches!(request.lock_type, LockType::JobLock { .. }) {
+    // A job lock and a candidate that has connected before leave the retries to the acquisition.
+    if request.wait.is_none()
+        && let LockType::JobLock { .. } | LockType::Leadership { has_led: true, .. } = request.lock_type
+    {
         return connect_lazily(server);
     }
     let started = Instant::now();

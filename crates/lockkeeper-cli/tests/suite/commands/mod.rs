@@ -6,6 +6,7 @@ mod kinds;
 mod limits;
 mod messages;
 mod orphans;
+mod passwords;
 mod running;
 mod several;
 mod showing;

@@ -1,0 +1,87 @@
+//! A password that changes on the server before it changes in its file.
+
+use lockkeeper_testkit::RedisServer;
+use redis::cmd;
+use tempfile::NamedTempFile;
+
+use super::stage::{Background, code, run, until};
+
+/// A server with the user `job`, and the file with its password.
+struct Login {
+    server: RedisServer,
+    file: NamedTempFile,
+}
+
+impl Login {
+    fn new(rules: &str) -> Self {
+        let server = RedisServer::builder()
+            .user("job", &format!("on >first {rules}"))
+            .start();
+        let file = NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "first").unwrap();
+        Self { server, file }
+    }
+
+    fn options(&self) -> [String; 2] {
+        [
+            format!("--url=redis://job@{}", self.server.address()),
+            format!("--password-file={}", self.file.path().display()),
+        ]
+    }
+
+    fn start(&self, subcommand: &str) -> Background {
+        let [url, file] = self.options();
+        Background::start_as(&self.server, subcommand, &[&url, &file], &["job"])
+    }
+
+    async fn change_on_the_server(&self) {
+        let change = ["SETUSER", "job", "resetpass", ">second"];
+        self.server.query::<()>(cmd("ACL").arg(&change)).await;
+        self.server
+            .query::<u64>(cmd("CLIENT").arg(&["KILL", "USER", "job"]))
+            .await;
+    }
+
+    fn change_in_the_file(&self) {
+        std::fs::write(self.file.path(), "second").unwrap();
+    }
+}
+
+#[track_caller]
+fn await_retries(program: &Background) {
+    until("the refusal", || program.errors().contains("password"));
+    until("a retry", || program.errors().contains("password; retrying"));
+}
+
+#[test(wire = ["run", "elect"])]
+async fn a_waiter_retries_until_the_file_has_the_new_password(subcommand: &str) {
+    let login = Login::new("~* &* +@all");
+    let holder = Background::start_as(&login.server, subcommand, &[], &["job"]).started();
+    let waiter = login.start(subcommand);
+    until("the wait", || waiter.errors().contains("waiting for"));
+    login.change_on_the_server().await;
+    await_retries(&waiter);
+    login.change_in_the_file();
+    holder.signal(nix::sys::signal::Signal::SIGTERM);
+    waiter.started();
+}
+
+#[test(stores)]
+async fn a_former_leader_retries_too() {
+    let login = Login::new("~* &* +@all");
+    let leader = login.start("elect").started();
+    login.change_on_the_server().await;
+    leader.finish_command();
+    await_retries(&leader);
+    assert!(leader.errors().ends_with("retrying\n"), "{}", leader.errors());
+}
+
+#[test(stores = ["run", "elect"])]
+fn a_wrong_password_at_the_start_and_a_missing_permission_are_errors(subcommand: &str) {
+    let login = Login::new("~other:* &* +@all");
+    let [url, file] = login.options();
+    let words = [subcommand, &url, &file, "job", "--", "true"];
+    assert_eq!(code(&run(&login.server, &words)), 1);
+    login.change_in_the_file();
+    assert_eq!(code(&run(&login.server, &words)), 1);
+}
