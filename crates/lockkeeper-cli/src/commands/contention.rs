@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Effect, Error, Inspection, Keeper};
+use lockkeeper::{Effect, Error, Holder, Inspection, Keeper, ObjectKind};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::print_error;
@@ -24,6 +24,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The explanation for a semaphore that was never initialized.
 pub(super) const NO_PERMITS: &str = "no permits are set; --permits N sets them";
+/// The explanation for a lock that nothing blocks, as on a read-only server.
+const NOT_GRANTED: &str = "it is available, but the server has not granted it";
+/// The explanation if the inspection has failed.
+const UNREADABLE: &str = "cannot read its state from the server";
 
 /// A failed acquisition, explained for the user.
 #[derive(Debug)]
@@ -74,6 +78,8 @@ pub(super) async fn explain(
     error: Option<Error>,
     deadline: Option<Instant>,
 ) -> AcquireError {
+    // Unlike a timeout, a refusal shows that the lock was in use.
+    let was_refused = !matches!(error, Some(Error::TimedOut { .. }));
     let (name, last_holders) = match error {
         None => (request.names.concat(), None),
         Some(Error::Busy { name, .. }) => (name, None),
@@ -92,18 +98,16 @@ pub(super) async fn explain(
     let failure = wait.map_or("cannot acquire".to_owned(), |wait| {
         format!("timed out after {wait:.1?} waiting for")
     });
-    let holders = found.and_then(Inspection::held_by).or(last_holders);
-    let is_in_use = holders.is_some() || found.is_some_and(|found| found.kind.is_some());
-    let (reason, is_busy) = match found {
-        Some(found) if lacks_permits(request, found) => (NO_PERMITS.to_owned(), false),
-        Some(found) if found.cooldown.is_some() && !matches!(request.lock_type, LockType::JobLock { .. }) => (
-            "a job that has run keeps it for the rest of its period".to_owned(),
-            true,
-        ),
-        _ if !is_in_use && wait.is_some_and(|wait| wait < MIN_CONCLUSIVE_WAIT) => {
+    let obstacle = found.and_then(|found| obstacle(request, found));
+    let (reason, is_busy) = match obstacle.or(last_holders.map(|holders| format!("held by {holders}"))) {
+        _ if found.is_some_and(|found| lacks_permits(request, found)) => (NO_PERMITS.to_owned(), false),
+        Some(obstacle) => (obstacle, true),
+        None if wait.is_some_and(|wait| wait < MIN_CONCLUSIVE_WAIT) => {
             ("the server did not reply in time".to_owned(), false)
         }
-        _ => (reason(request, holders), true),
+        None if was_refused => ("it was in use".to_owned(), true),
+        None if found.is_none() => (UNREADABLE.to_owned(), true),
+        None => (NOT_GRANTED.to_owned(), false),
     };
     let name = found.filter(|found| found.is_held()).map_or(&name, |found| &found.name);
     AcquireError {
@@ -131,14 +135,12 @@ async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
             // That was reported before the wait.
             Ok(found) if lacks_permits(request, &found) => {}
             Ok(found) => {
-                let reason = reason(request, found.held_by());
+                let reason = obstacle(request, &found).unwrap_or_else(|| NOT_GRANTED.to_owned());
                 print_error(format_args!("waiting for {}: {reason}", request.describe(&found.name)));
             }
             Err(_) => {
                 let names = names.join("\", \"");
-                print_error(format_args!(
-                    "waiting for \"{names}\": cannot read its state from the server"
-                ));
+                print_error(format_args!("waiting for \"{names}\": {UNREADABLE}"));
             }
         }
         if !request.verbosity.verbose {
@@ -167,19 +169,29 @@ fn lacks_permits(request: &LockRequest, found: &Inspection) -> bool {
     matches!(request.lock_type, LockType::Permit(None)) && found.kind.is_none()
 }
 
-/// Says why a lock of the requested kind is busy.
-fn reason(request: &LockRequest, holders: Option<String>) -> String {
-    let rule = match (&request.lock_type, &holders) {
-        (LockType::Mutex(_) | LockType::AnyMutex(_) | LockType::Fair, Some(holders)) => {
-            return format!("held by {holders}");
+/// Says what keeps the request from the inspected lock, if anything does.
+fn obstacle(request: &LockRequest, found: &Inspection) -> Option<String> {
+    let holders = found.held_by();
+    let (applies, rule) = match request.lock_type {
+        LockType::JobLock { .. } => (
+            found.is_held() || found.cooldown.is_some(),
+            "the job is running or has already run in this period",
+        ),
+        _ if found.cooldown.is_some() => (true, "a job that has run keeps it for the rest of its period"),
+        LockType::Mutex(_) | LockType::AnyMutex(_) | LockType::Fair => {
+            return holders.map(|holders| format!("held by {holders}"));
         }
-        (LockType::Leadership { .. }, Some(leader)) => return format!("the leader is {leader}"),
-        (LockType::Mutex(_) | LockType::AnyMutex(_) | LockType::Fair, None) => "another client holds it",
-        (LockType::Leadership { .. }, None) => "another candidate is the leader",
-        (LockType::Read, _) => "a writer holds it or is waiting for it",
-        (LockType::Write, _) => "readers or another writer hold it",
-        (LockType::Permit(_), _) => "no permit is available",
-        (LockType::JobLock { .. }, _) => "the job is running or has already run in this period",
+        LockType::Leadership { .. } => return holders.map(|leader| format!("the leader is {leader}")),
+        LockType::Read => {
+            let excludes = |holder: &Holder| holder.writes || found.kind != Some(ObjectKind::RwLock);
+            let has_writer = found.holders.iter().any(excludes) || !found.waiting.is_empty();
+            (has_writer, "a writer holds it or is waiting for it")
+        }
+        LockType::Write => (found.is_held(), "readers or another writer hold it"),
+        LockType::Permit(_) => {
+            let available = found.counts.get("available").or(found.counts.get("count"));
+            (available.is_some_and(|count| *count <= 0), "no permit is available")
+        }
     };
-    holders.map_or_else(|| rule.to_owned(), |holders| format!("{rule}; held by {holders}"))
+    applies.then(|| holders.map_or_else(|| rule.to_owned(), |holders| format!("{rule}; held by {holders}")))
 }

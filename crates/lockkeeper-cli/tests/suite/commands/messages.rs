@@ -32,6 +32,24 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     );
 }
 
+#[test(timed)]
+fn no_holder_is_blamed_if_the_server_grants_nothing() {
+    let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
+    let waiters = [
+        ("run", &["--as", "mutex"][..]),
+        ("run", &["--as", "read"]),
+        ("run", &["--as", "write"]),
+        ("run", &["--at-least", "5m", "--wait", "1m"]),
+        ("elect", &[]),
+    ]
+    .map(|(subcommand, options)| Background::start_as(&server, subcommand, options, &["job"]));
+    for waiter in waiters {
+        until("the wait is reported", || waiter.errors().contains("waiting for"));
+        let printed = waiter.errors();
+        assert!(printed.contains("it is available, but"), "{printed}");
+    }
+}
+
 #[test(wire)]
 fn the_busy_code_applies_only_if_another_client_came_first() {
     let server = RedisServer::start();
