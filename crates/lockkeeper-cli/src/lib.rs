@@ -6,6 +6,7 @@
 //! - `console`: the web page for operators
 //! - [`supervisor`]: runs a command while a lock is held
 //! - [`report`]: a lock as the output and the console show it
+//! - [`foreign`]: keys that may be locks or the application's data
 //! - [`output`]: tables and JSON
 //! - `runtime`: runs futures on tokio
 //! - [`executable`]: re-executes the program
@@ -21,6 +22,7 @@ pub mod commands;
 pub mod console;
 pub mod executable;
 pub mod exit;
+pub mod foreign;
 pub mod observation;
 pub mod output;
 pub mod report;

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use lockkeeper::{Error, Inspection, Keeper};
 use tokio::time::Instant;
 
+use crate::foreign::Foreign;
 use crate::report::{LockReport, LockState, report};
 
 /// Full scans start at least this many scan durations apart, to limit the load on the server.
@@ -35,8 +36,8 @@ impl Snapshot {
     /// # Errors
     ///
     /// Those of [`lockkeeper::Scan::next`].
-    pub async fn read(keeper: &Keeper, pattern: &str, limit: usize) -> Result<Self, Error> {
-        let (found, more) = scan(keeper, pattern, limit).await?;
+    pub async fn read(keeper: &Keeper, pattern: &str, limit: usize, foreign: Foreign) -> Result<Self, Error> {
+        let (found, more) = scan(keeper, pattern, limit, foreign).await?;
         Ok(Self::of(keeper, found, more).await)
     }
 
@@ -49,8 +50,13 @@ impl Snapshot {
 }
 
 /// Returns up to `limit` matching objects, and whether there are more.
-pub(crate) async fn scan(keeper: &Keeper, pattern: &str, limit: usize) -> Result<(Vec<Inspection>, bool), Error> {
-    let (mut scan, mut all) = (keeper.scan(pattern)?, Vec::new());
+pub(crate) async fn scan(
+    keeper: &Keeper,
+    pattern: &str,
+    limit: usize,
+    foreign: Foreign,
+) -> Result<(Vec<Inspection>, bool), Error> {
+    let (mut scan, mut all) = (keeper.scan(pattern)?.include_foreign(foreign.is_lock), Vec::new());
     while let Some(found) = scan.next().await? {
         if all.len() >= limit {
             return Ok((all, true));
@@ -66,6 +72,7 @@ pub struct Observation {
     keeper: Keeper,
     pattern: String,
     limit: usize,
+    foreign: Foreign,
     every: Duration,
     snapshot: Arc<Snapshot>,
     next_scan: Instant,
@@ -79,12 +86,13 @@ impl Observation {
     /// # Errors
     ///
     /// [`Error::Invalid`] if the pattern is invalid.
-    pub fn new(keeper: Keeper, pattern: &str, limit: u32, every: Duration) -> Result<Self, Error> {
+    pub fn new(keeper: Keeper, pattern: &str, limit: u32, foreign: Foreign, every: Duration) -> Result<Self, Error> {
         drop(keeper.scan(pattern)?);
         Ok(Self {
             keeper,
             pattern: pattern.to_owned(),
             limit: usize::try_from(limit).unwrap_or(usize::MAX),
+            foreign,
             every,
             snapshot: Arc::default(),
             next_scan: Instant::now(),
@@ -105,7 +113,7 @@ impl Observation {
     pub async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
         let begun = Instant::now();
         if begun >= self.next_scan {
-            self.snapshot = Arc::new(Snapshot::read(&self.keeper, &self.pattern, self.limit).await?);
+            self.snapshot = Arc::new(Snapshot::read(&self.keeper, &self.pattern, self.limit, self.foreign).await?);
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
         } else {
             self.refresh().await?;
@@ -127,7 +135,7 @@ impl Observation {
                 all.push(found?);
             }
         }
-        all.retain(|found| found.kind.is_some());
+        all.retain(|found| found.kind.is_some() && !self.foreign.is_data(found));
         let fresh = Snapshot::of(&self.keeper, all, self.snapshot.more).await;
         let locks = &mut Arc::make_mut(&mut self.snapshot).locks;
         for name in &names {
@@ -185,7 +193,7 @@ fn without_times(lock: &LockReport) -> LockReport {
 
 #[cfg(test)]
 mod tests {
-    use super::{Change, Observation, Snapshot, changes};
+    use super::{Change, Foreign, Observation, Snapshot, changes};
     use lockkeeper::Keeper;
     use std::time::Duration;
 
@@ -194,7 +202,8 @@ mod tests {
     #[tokio::test]
     async fn added_changed_and_removed_locks_are_reported() {
         let keeper = Keeper::embedded();
-        let mut observation = Observation::new(keeper.clone(), "o:*", 10, INTERVAL).expect("a pattern");
+        let mut observation =
+            Observation::new(keeper.clone(), "o:*", 10, Foreign::default(), INTERVAL).expect("a pattern");
         let mut before = observation.poll().await.expect("a snapshot").clone();
         assert_eq!(*before, Snapshot::default());
         let mut reported = async || {
@@ -229,7 +238,8 @@ mod tests {
     async fn time_that_passes_is_no_change() {
         let keeper = Keeper::embedded();
         let _guard = keeper.mutex("o:1").lock().await.expect("it is free");
-        let mut observation = Observation::new(keeper.clone(), "*", 10, INTERVAL).expect("a pattern");
+        let mut observation =
+            Observation::new(keeper.clone(), "*", 10, Foreign::default(), INTERVAL).expect("a pattern");
         let before = observation.poll().await.expect("a snapshot").clone();
         let left = |snapshot: &Snapshot| snapshot.locks["o:1"].holders[0].ttl_ms;
         loop {
@@ -250,7 +260,8 @@ mod tests {
             guards.push(keeper.mutex(format!("o:{number}")).lock().await.expect("it is free"));
         }
         for (limit, kept, more) in [(4, 4, true), (5, 5, false)] {
-            let mut observation = Observation::new(keeper.clone(), "*", limit, INTERVAL).expect("a pattern");
+            let mut observation =
+                Observation::new(keeper.clone(), "*", limit, Foreign::default(), INTERVAL).expect("a pattern");
             let snapshot = observation.poll().await.expect("a snapshot");
             assert_eq!((snapshot.locks.len(), snapshot.more), (kept, more));
         }

@@ -1,6 +1,6 @@
 //! A lock as the output and the console show it.
 
-use lockkeeper::{Holder, Inspection, ObjectKind};
+use lockkeeper::{Holder, Inspection, Layout, ObjectKind};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ pub enum LockState {
 /// One holder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct HolderReport {
-    /// The owner id on the server.
+    /// The owner id on the server. For a foreign key it is the hash, because the id may be the application's data.
     pub owner: String,
     /// The hold count. It exceeds 1 if the client counts re-entry on the server, as Redisson does.
     pub holds: u64,
@@ -126,12 +126,17 @@ fn is_connected(holder: &Holder) -> Option<bool> {
 /// Converts an inspection into the report that is printed.
 pub(crate) fn report(found: &Inspection) -> LockReport {
     let milliseconds = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    let is_foreign = found.is_foreign();
     let is_rwlock = found.kind == Some(ObjectKind::RwLock);
     let holders: Vec<_> = found
         .holders
         .iter()
         .map(|holder| HolderReport {
-            owner: holder.owner.clone(),
+            owner: if is_foreign {
+                holder.owner_hash()
+            } else {
+                holder.owner.clone()
+            },
             holds: holder.holds,
             ttl_ms: holder.time_left.map(milliseconds),
             owner_hash: holder.owner_hash(),
@@ -173,10 +178,10 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
 }
 
 /// The name of a layout on the command line and in the output.
-fn layout_name(layout: lockkeeper::Layout) -> &'static str {
+fn layout_name(layout: Layout) -> &'static str {
     match layout {
-        lockkeeper::Layout::Redisson => "redisson",
-        lockkeeper::Layout::Plain => "plain",
+        Layout::Redisson => "redisson",
+        Layout::Plain => "plain",
         _ => "unknown",
     }
 }

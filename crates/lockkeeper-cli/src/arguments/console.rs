@@ -3,6 +3,7 @@
 use super::listing::parse_interval;
 use super::secret::Secret;
 use super::server::{ServerArguments, ServerError, read_password};
+use crate::foreign::Foreign;
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -63,6 +64,10 @@ pub struct ConsoleArguments {
     /// The pause between two refreshes of the rows on a page; with many keys, the scan for the others runs less often
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
+
+    /// Whether another program's string counts as a lock.
+    #[command(flatten)]
+    pub foreign: Foreign,
 
     /// Disable force unlock
     #[arg(long)]

@@ -2,13 +2,14 @@
 
 use super::duration::parse_duration;
 use super::server::ServerArguments;
+use crate::foreign::Foreign;
 use clap::Args;
 use std::time::Duration;
 
 /// Notes for `ls --help`, `watch --help` and the manual.
 pub const LISTING_NOTES: &str = "\
-On Redis, objects are recognized by their layout, so the list includes those of Lockkeeper, of Redisson and of \
-hand-written SET NX PX locks. Keys are read by SCAN in small batches, on every master of a cluster; the user needs \
+On Redis, objects are recognized by their layout, so the list includes those of Lockkeeper and of Redisson. \
+Keys are read by SCAN in small batches, on every master of a cluster; the user needs \
 +scan. A key that exists during the whole scan is found. A key that is created or deleted meanwhile may be missed. A \
 free lock has no key and is not listed.
 
@@ -17,8 +18,9 @@ connected. That last check needs +client|list. A process that is not connected m
 The digits in brackets are the field \"owner\" in the holder's log. A waiter is shown with its program, host and pid \
 too.
 
-Some layouts are ambiguous. An integer without an expiry may be a semaphore, a latch or any other counter. A short \
-string with an expiry may be a plain lock or a cache entry. Choose a PATTERN that excludes unrelated keys.
+Other strings are listed only with --foreign. A short string with an expiry may be a lock of rslock or SET NX, but \
+also a cache entry. An integer without an expiry may be an idle semaphore or a latch, but also any counter. So choose a \
+PATTERN that excludes unrelated keys. The owner id of such a lock is never printed, only its hash.
 
 On PostgreSQL, the list has the names in the URL's schema. The time left is that of the holder's session. The view \
 lockkeeper.holders also shows since when each caller has held or waited.
@@ -38,6 +40,10 @@ pub struct FilterArguments {
     /// The maximum number of locks to list
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub limit: u32,
+
+    /// Whether other programs' strings are listed.
+    #[command(flatten)]
+    pub foreign: Foreign,
 }
 
 /// `lockkeeper ls`.

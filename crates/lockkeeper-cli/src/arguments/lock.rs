@@ -1,6 +1,7 @@
 //! `lockkeeper show` and `lockkeeper unlock`.
 
 use super::server::ServerArguments;
+use crate::foreign::Foreign;
 use clap::Args;
 
 /// `lockkeeper show`.
@@ -9,6 +10,10 @@ pub struct ShowArguments {
     /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
+
+    /// Whether another program's string counts as a lock.
+    #[command(flatten)]
+    pub foreign: Foreign,
 
     /// Print one JSON object
     #[arg(long)]
@@ -33,6 +38,10 @@ pub struct UnlockArguments {
     /// The reason, which is repeated in the output
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
+
+    /// Whether another program's string counts as a lock.
+    #[command(flatten)]
+    pub foreign: Foreign,
 
     /// Print one JSON object
     #[arg(long)]

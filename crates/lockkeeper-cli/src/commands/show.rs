@@ -8,6 +8,7 @@ use super::server::{resolve, run_request, with_keeper};
 use super::{exit_for_output, print_error};
 use crate::arguments::ShowArguments;
 use crate::exit::Exit;
+use crate::foreign::Foreign;
 use crate::output::{Paint, write_lock};
 use crate::report::report;
 
@@ -17,7 +18,7 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
         Err(exit) => return exit,
     };
     let found = run_request(with_keeper(&server, async |keeper| {
-        inspect(keeper, &arguments.name).await
+        inspect(keeper, &arguments.name, arguments.foreign).await
     }));
     match found {
         Ok(found) => {
@@ -34,15 +35,12 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
 }
 
 /// Inspects a name, and checks whether its holders are connected.
-pub(super) async fn inspect(keeper: &Keeper, name: &str) -> Result<Inspection, Error> {
-    let mut found = keeper.inspect(name).await?;
+pub(super) async fn inspect(keeper: &Keeper, name: &str, foreign: Foreign) -> Result<Inspection, Error> {
+    let found = keeper.inspect(name).await?;
+    if foreign.is_data(&found) {
+        print_error("the key may be application data; if it is a lock, a semaphore or a latch, add --foreign");
+    }
+    let mut found = foreign.classify(found);
     keeper.check_connections([&mut found]).await;
     Ok(found)
-}
-
-/// Warns if the key is not a lock, so that "free" is not mistaken for "can be acquired".
-pub(super) fn warn_of_another_kind(found: &Inspection) {
-    if let Some(kind) = found.kind.filter(|kind| !kind.has_holders()) {
-        print_error(format_args!("the key is a {kind}, not a lock"));
-    }
 }

@@ -5,7 +5,7 @@ use std::io;
 use lockkeeper::{Inspection, ObjectKind};
 
 use super::server::{resolve, run_request, with_keeper};
-use super::show::{inspect, warn_of_another_kind};
+use super::show::inspect;
 use super::{exit_for_output, print_error};
 use crate::arguments::UnlockArguments;
 use crate::exit::Exit;
@@ -18,11 +18,11 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         Err(exit) => return exit,
     };
     let outcome = run_request(with_keeper(&server, async |keeper| {
-        let found = inspect(keeper, &arguments.name).await?;
+        let found = inspect(keeper, &arguments.name, arguments.foreign).await?;
         let freed = match advice_for(&found) {
             Some(_) => None,
             None => Some(match (keeper.force_unlock(&found.name).await, &*found.holders) {
-                // A hand-written lock may have no expiry, and then looks like data.
+                // The library takes a foreign lock without an expiry for data.
                 (Err(lockkeeper::Error::WrongKind { .. }), [holder]) => {
                     keeper.force_unlock_holder(&found.name, &holder.owner).await?
                 }
@@ -37,7 +37,6 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
             Exit::Failure
         }
         Ok((found, Some(freed))) => {
-            warn_of_another_kind(&found);
             let mut lock = report(&found);
             lock.state = LockState::Free;
             let report = UnlockReport {
@@ -56,7 +55,7 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
     }
 }
 
-/// Advice for an object that has no holders and so cannot be force-unlocked. `None` for any other key.
+/// Advice for a key that has no holders and so cannot be force-unlocked. `None` for a lock or a free name.
 fn advice_for(found: &Inspection) -> Option<String> {
     let kind = found.kind?;
     let advice = match kind {
@@ -68,8 +67,8 @@ fn advice_for(found: &Inspection) -> Option<String> {
         }
         ObjectKind::Latch => "it has no holder; use count_down or remove",
         ObjectKind::Barrier => "it has no holder; use reset",
-        kind if kind.has_holders() || matches!(kind, ObjectKind::Other(_)) => return None,
-        _ => "it has no holder",
+        kind if kind.has_holders() => return None,
+        _ => "it is not a lock",
     };
     Some(format!("cannot unlock the {kind} \"{}\": {advice}", found.name))
 }

@@ -32,7 +32,7 @@ async fn follow(arguments: &WatchArguments, server: &Server) -> Result<io::Resul
     let polling = async {
         let keeper = keeper.insert(connect(server).await?).clone();
         let filter = &arguments.filter;
-        let mut observation = Observation::new(keeper, &filter.pattern, filter.limit, arguments.every)?;
+        let mut observation = Observation::new(keeper, &filter.pattern, filter.limit, filter.foreign, arguments.every)?;
         let mut printer = Printer::new(arguments.json);
         loop {
             match observation.poll().await {

@@ -4,6 +4,7 @@
 
 use super::cache::Cache;
 use crate::arguments::ConsoleArguments;
+use crate::foreign::Foreign;
 use crate::observation::{pause_after_scan, scan};
 use crate::output::print_error;
 use axum::http::header;
@@ -81,6 +82,7 @@ pub(super) struct Metrics {
     keeper: Keeper,
     patterns: BTreeSet<String>,
     limit: usize,
+    foreign: Foreign,
     every: Duration,
     totals: Cache<BTreeMap<String, Totals>>,
 }
@@ -99,6 +101,7 @@ impl Metrics {
             keeper: keeper.clone(),
             patterns,
             limit: usize::try_from(arguments.limit).unwrap_or(usize::MAX),
+            foreign: arguments.foreign,
             every: arguments.every,
             totals: Cache::new(BTreeMap::new()),
         }))
@@ -128,7 +131,7 @@ impl Metrics {
         let (mut totals, mut scanning) = (BTreeMap::new(), Duration::ZERO);
         for pattern in &self.patterns {
             let begun = Instant::now();
-            match scan(&self.keeper, pattern, self.limit).await {
+            match scan(&self.keeper, pattern, self.limit, self.foreign).await {
                 Ok((objects, more)) => {
                     scanning += begun.elapsed();
                     totals.insert(pattern.clone(), Totals::of(&objects, more));

@@ -40,6 +40,7 @@ use self::pollers::Pollers;
 use self::unlock::Unlocker;
 use crate::arguments::{CONSOLE_TOKEN_VARIABLE, ConsoleArguments, ServerError};
 use crate::exit::Exit;
+use crate::foreign::Foreign;
 use crate::runtime::spawn;
 use lockkeeper::Keeper;
 use std::net::SocketAddr;
@@ -115,6 +116,7 @@ struct ConsoleState {
     /// The server's address, without a password.
     url: String,
     pattern: String,
+    foreign: Foreign,
     pollers: Pollers,
     health: Health,
     metrics: Arc<Metrics>,
@@ -173,12 +175,13 @@ impl Console {
         let token = chosen.or_else(|| new_token.clone());
         let stop = CancellationToken::new();
         let state = ConsoleState {
-            pollers: Pollers::new(&keeper, arguments.limit, arguments.every, &stop),
+            pollers: Pollers::new(&keeper, arguments, &stop),
             health: Health::new(&keeper),
             metrics: Metrics::new(&keeper, arguments)?,
             keeper: keeper.clone(),
             url,
             pattern: arguments.pattern.clone(),
+            foreign: arguments.foreign,
             access: Access::new(Hosts::new(address, &arguments.hosts), password, is_encrypted),
             csrf_token: CsrfToken::new(),
             unlocker: token

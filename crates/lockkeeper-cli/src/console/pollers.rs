@@ -1,6 +1,8 @@
 //! One polling task per pattern, shared by all pages that show the pattern.
 
 use super::problem::Problem;
+use crate::arguments::ConsoleArguments;
+use crate::foreign::Foreign;
 use crate::observation::{Observation, Snapshot};
 use crate::output::sanitized;
 use crate::runtime::spawn;
@@ -38,17 +40,19 @@ impl PollResult {
 pub(super) struct Pollers {
     keeper: Keeper,
     limit: u32,
+    foreign: Foreign,
     every: Duration,
     stop: CancellationToken,
     watched: Arc<Mutex<HashMap<String, watch::Sender<PollResult>>>>,
 }
 
 impl Pollers {
-    pub(super) fn new(keeper: &Keeper, limit: u32, every: Duration, stop: &CancellationToken) -> Self {
+    pub(super) fn new(keeper: &Keeper, arguments: &ConsoleArguments, stop: &CancellationToken) -> Self {
         Self {
             keeper: keeper.clone(),
-            limit,
-            every,
+            limit: arguments.limit,
+            foreign: arguments.foreign,
+            every: arguments.every,
             stop: stop.clone(),
             watched: Arc::default(),
         }
@@ -67,7 +71,7 @@ impl Pollers {
                 format!("at most {MAX_PATTERNS} at a time; close a page, or watch the same pattern"),
             ));
         }
-        let mut observation = Observation::new(self.keeper.clone(), pattern, self.limit, self.every)?;
+        let mut observation = Observation::new(self.keeper.clone(), pattern, self.limit, self.foreign, self.every)?;
         observation.focus_on(BTreeSet::new());
         let (sender, receiver) = watch::channel(PollResult::default());
         watched.insert(pattern.to_owned(), sender.clone());

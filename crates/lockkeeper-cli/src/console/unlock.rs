@@ -152,7 +152,7 @@ impl Unlocker {
 
     async fn try_unlock(&self, state: &ConsoleState, request: &UnlockRequest) -> Result<UnlockResponse, Problem> {
         check(request)?;
-        let found = state.keeper.inspect(&request.name).await?;
+        let found = state.foreign.classify(state.keeper.inspect(&request.name).await?);
         let lock = with_abbreviated_owners(report(&found));
         let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
         if kind != request.kind || !lock.holders.iter().map(|holder| &holder.owner).eq(&request.holders) {

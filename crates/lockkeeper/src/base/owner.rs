@@ -87,6 +87,11 @@ pub(crate) fn process_of(text: &str) -> Option<ProcessId> {
     ProcessId::parse(id)
 }
 
+/// Whether `text` is the owner id of one of Lockkeeper's locks.
+pub(crate) fn is_own_id(text: &str) -> bool {
+    has_owner_shape(text) && process_of(text).is_some()
+}
+
 /// The longest string value that is taken for a plain lock, in bytes. Longer values are unrelated data.
 pub(crate) const MAX_PLAIN_BYTES: usize = 128;
 

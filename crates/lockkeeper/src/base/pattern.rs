@@ -6,7 +6,11 @@ use super::name::{MAX_NAME_BYTES, Prefix};
 
 /// A Redis glob pattern: `*`, `?`, `[abc]`, `[^a-z]`, and backslash escapes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Pattern(String);
+pub(crate) struct Pattern {
+    glob: String,
+    /// Whether a scan also wants the strings that other programs have written.
+    pub(crate) includes_foreign: bool,
+}
 
 impl Pattern {
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
@@ -15,26 +19,32 @@ impl Pattern {
         }
         // Each byte of a name may be escaped.
         Error::check_length(InvalidInput::Name, text, 2 * MAX_NAME_BYTES)?;
-        Ok(Self(text.to_owned()))
+        Ok(Self {
+            glob: text.to_owned(),
+            includes_foreign: false,
+        })
     }
 
     /// The pattern for the same names as they are stored. A prefix has no special characters to escape.
     pub(crate) fn under(&self, prefix: &Prefix) -> Self {
-        Self([prefix.as_str(), &self.0].concat())
+        Self {
+            glob: [prefix.as_str(), &self.glob].concat(),
+            ..*self
+        }
     }
 
     pub(crate) fn as_str(&self) -> &str {
-        &self.0
+        &self.glob
     }
 
     /// Whether the pattern matches every string.
     pub(crate) fn is_everything(&self) -> bool {
-        self.0.bytes().all(|byte| byte == b'*')
+        self.glob.bytes().all(|byte| byte == b'*')
     }
 
     /// Whether `text` matches. Like the server, this compares bytes and not characters.
     pub(crate) fn matches(&self, text: &str) -> bool {
-        let (mut pattern, mut text) = (self.0.as_bytes(), text.as_bytes());
+        let (mut pattern, mut text) = (self.glob.as_bytes(), text.as_bytes());
         // The backtracking point: after a mismatch, the last star consumes one more byte.
         let mut star: Option<(&[u8], &[u8])> = None;
         loop {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Layout;
 use crate::base::kind::ObjectKind;
-use crate::base::owner::Owner;
+use crate::base::owner::{Owner, is_own_id};
 use crate::base::process::Process;
 use crate::base::token::Token;
 
@@ -105,6 +105,25 @@ impl Inspection {
     #[must_use]
     pub const fn is_held(&self) -> bool {
         !self.holders.is_empty()
+    }
+
+    /// Whether the key may be unrelated data, because neither Lockkeeper nor Redisson is known to have written it.
+    ///
+    /// Redis stores a lock of rslock or `SET NX` like a cache entry, and an idle semaphore or a latch of Redisson like
+    /// a counter. The other fields describe such a key as a lock, so its holder's `owner` may be the application's data.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let guard = keeper.mutex("job").lock().await?;
+    /// assert!(!keeper.inspect("job").await?.is_foreign());
+    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    #[must_use]
+    pub fn is_foreign(&self) -> bool {
+        let is_own = |holder: &Holder| is_own_id(&holder.owner);
+        let is_foreign_string = self.layout == Some(Layout::Plain) && !self.holders.iter().all(is_own);
+        is_foreign_string || self.may_be_data || self.kind == Some(ObjectKind::Number)
     }
 
     /// Describes the first three holders for a message, and counts the others. `None` if there is no holder.

@@ -50,13 +50,13 @@ impl Keeper {
     /// - A hash with an owner id `uuid:number`, as Redisson and Lockkeeper write it, is a mutex. With a `mode` field it
     ///   is a read-write lock.
     /// - The queue of a fair mutex counts even while the mutex has no holder.
-    /// - A string with an expiry, at most 128 bytes and no whitespace is a mutex in the plain layout. So is one
-    ///   of 20 random bytes. Other software stores such strings too, so choose a pattern that excludes them.
-    /// - An integer without an expiry is a semaphore, a latch or an unrelated counter. See [`Inspection::kind`].
+    /// - A string with one of Lockkeeper's owner ids is a mutex in the plain layout.
+    /// - An integer is a semaphore or a latch if its [kind is known](Inspection::kind).
     /// - Elections and barriers have their own layouts.
     ///
-    /// The scan skips helper keys (tokens, queues, idempotency keys) and invalid names. It does not read hashes that
-    /// are too large to be locks. A free lock has no key, so it is not listed.
+    /// Other strings are listed only [on request](Scan::include_foreign). The scan skips helper keys (tokens, queues,
+    /// idempotency keys) and invalid names. It does not read hashes that are too large to be locks. A free lock has no
+    /// key, so it is not listed.
     ///
     /// The Redis user needs `+scan`, which reveals all key names regardless of the user's key patterns. See the guide's
     /// chapter on [security](crate::guide::security).
@@ -96,6 +96,22 @@ impl Keeper {
 }
 
 impl Scan {
+    /// Sets whether the scan also lists [foreign](Inspection::is_foreign) strings on Redis. By default it does not.
+    ///
+    /// A string with an expiry, at most 128 bytes and no whitespace is then a mutex in the plain layout, and so is one
+    /// of 20 random bytes. An integer without an expiry is an [`ObjectKind::Number`]. Cache entries and counters look
+    /// the same, so choose a pattern that excludes them. Call this before [`next`](Self::next).
+    ///
+    /// ```
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let with_those_of_rslock = keeper.scan("lock:*")?.include_foreign(true);
+    /// # drop(with_those_of_rslock); Ok::<(), lockkeeper::Error>(())
+    /// ```
+    pub const fn include_foreign(mut self, is_wanted: bool) -> Self {
+        self.pattern.includes_foreign = is_wanted;
+        self
+    }
+
     /// Returns the next object, or `None` at the end of the scan.
     ///
     /// # Cancelling
@@ -129,7 +145,8 @@ impl Scan {
             self.names.drain(..count);
             let is_object =
                 |found: &Inspection| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data;
-            self.found.extend(found.into_iter().filter(is_object));
+            let is_wanted = |found: &Inspection| self.pattern.includes_foreign || !found.is_foreign();
+            self.found.extend(found.into_iter().filter(is_object).filter(is_wanted));
             Ok(())
         })
     }

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 async fn every_kind_is_listed_without_full_owner_ids() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
-    let console = Console::start(&server, &[]).await;
+    let console = Console::start(&server, &["--foreign"]).await;
     let response = console.request("GET", "/api/locks", &[], None);
     assert_eq!(response.status, 200, "{response:?}");
     let view = response.json();

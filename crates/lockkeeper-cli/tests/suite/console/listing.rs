@@ -61,7 +61,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
     let started = std::time::Instant::now();
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
-    let found = listed(&server.url(), &[]);
+    let found = listed(&server.url(), &["--foreign"]);
     let kinds: Vec<_> = found
         .iter()
         .map(|(name, lock)| (name.as_str(), lock["kind"].as_str().expect("a kind")))
@@ -99,7 +99,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
     assert!(listed(&server.url(), &["nobody:*"]).is_empty());
 
     let table = text(&run(&server.url(), &["ls"]).stdout);
-    for part in [JAVA_SHOWN, "(2 holds)", "8f0c5b1e…:43", "1 acquired", "6 in total"] {
+    for part in [JAVA_SHOWN, "(2 holds)", "8f0c5b1e…:43", "1 acquired", "5 in total"] {
         assert!(table.contains(part), "{part} in {table}");
     }
     // untimed: the range grows with the elapsed time

@@ -2,6 +2,7 @@
 
 mod crowds;
 mod deployments;
+mod foreign;
 mod http;
 pub(crate) mod listing;
 mod monitoring;

@@ -51,7 +51,7 @@ async fn is_gone(browser: &Browser, selector: &str) {
 async fn locks_are_seen_as_they_change_and_markup_is_text() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
-    let console = Console::start(&server, &[]).await;
+    let console = Console::start(&server, &["--foreign"]).await;
     let Some(browser) = opened(DESK, &console.url).await else {
         return;
     };

@@ -94,7 +94,7 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
 async fn every_kind_that_is_held_can_be_freed() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
-    let console = Console::start(&server, &[]).await;
+    let console = Console::start(&server, &["--foreign"]).await;
     let page = console.open();
     execute(&server, &["SET", "counted", "3"]).await;
     for name in ["order:1", "queue", "prices", "hand-written"] {
@@ -118,6 +118,20 @@ async fn every_kind_that_is_held_can_be_freed() {
     let response = send(&console, &page, &unlock_request(&console, "counted").await, |_| {});
     assert_eq!(response.status, 409, "nobody holds a number: {response:?}");
     assert!(exists(&server, "counted").await);
+}
+
+#[test(wire, multi_thread)]
+async fn a_foreign_string_is_neither_listed_nor_freed_by_default() {
+    let server = RedisServer::start();
+    write_redisson_objects(&server).await;
+    let console = Console::start(&server, &[]).await;
+    let mut request = unlock_request(&Console::start(&server, &["--foreign"]).await, "hand-written").await;
+    request["token"] = console.token.clone().into();
+    let response = send(&console, &console.open(), &request, |_| {});
+    assert_eq!(response.status, 409, "{response:?}");
+    assert!(exists(&server, "hand-written").await);
+    let view = console.request("GET", "/api/locks", &[], None).body;
+    assert!(view.contains("order:1") && !view.contains("hand-written"), "{view}");
 }
 
 #[test(wire, multi_thread)]

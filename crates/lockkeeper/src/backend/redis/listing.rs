@@ -9,7 +9,8 @@ use super::connection::Connection;
 use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, not_understood, text, time_left};
 use crate::backend::recipes::keys::{FAIR_QUEUE_PREFIX, name_of};
-use crate::base::owner::{MAX_PLAIN_BYTES, may_be_plain};
+use crate::backend::recipes::stored::is_cooldown_marker;
+use crate::base::owner::{MAX_PLAIN_BYTES, is_own_id, may_be_plain};
 use crate::base::pattern::Pattern;
 use crate::engine::{Cause, Cursor, Page, StepError};
 use crate::error::Refusal;
@@ -63,7 +64,7 @@ pub(super) async fn list(
     scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
     let reply = connection.request(&scan, until).await?;
     let (cursor, keys) = parse_page(&reply).ok_or_else(not_understood)?;
-    let keys = possible_objects(&connection, keys, until).await?;
+    let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
     connection.check_in();
     let is_last = cursor == 0 && (at.is_in_queues || pattern.is_everything());
     at.is_in_queues |= cursor == 0;
@@ -76,7 +77,12 @@ pub(super) async fn list(
 ///
 /// Most keys on a server do not, and these checks cost about a twentieth of an inspection. A key is kept if the server
 /// refuses its check.
-async fn possible_objects(connection: &Connection, keys: Vec<&str>, until: Instant) -> Result<Vec<String>, StepError> {
+async fn possible_objects(
+    connection: &Connection,
+    keys: Vec<&str>,
+    includes_foreign: bool,
+    until: Instant,
+) -> Result<Vec<String>, StepError> {
     let (mut types, mut values) = (pipe(), pipe());
     for key in &keys {
         types.cmd("TYPE").arg(key);
@@ -99,7 +105,8 @@ async fn possible_objects(connection: &Connection, keys: Vec<&str>, until: Insta
     for (key, replies) in strings.into_iter().zip(values.chunks(2)) {
         if let [ttl, value @ Value::BulkString(_)] = replies {
             let value = any_text(value);
-            if value.parse::<i64>().is_err() && !may_be_plain(&value, time_left(ttl).is_some()) {
+            let may_be_own = value.parse::<i64>().is_ok() || is_own_id(&value) || is_cooldown_marker(&value);
+            if !(may_be_own || includes_foreign && may_be_plain(&value, time_left(ttl).is_some())) {
                 continue;
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
+use lockkeeper::{Error, Inspection, Keeper, ObjectKind, Scan};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
 use redis::cmd;
 
@@ -15,7 +15,16 @@ const SOON: Duration = Duration::from_secs(30);
 const JAVA: &str = "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:42";
 
 async fn listed(keeper: &Keeper, pattern: &str) -> Result<BTreeMap<String, Inspection>, Error> {
-    let mut scan = keeper.scan(pattern)?;
+    collected(keeper.scan(pattern)?).await
+}
+
+async fn with_foreign(keeper: &Keeper) -> BTreeMap<String, Inspection> {
+    collected(keeper.scan("*").unwrap().include_foreign(true))
+        .await
+        .unwrap()
+}
+
+async fn collected(mut scan: Scan) -> Result<BTreeMap<String, Inspection>, Error> {
     let mut found = BTreeMap::new();
     while let Some(one) = scan.next().await? {
         assert!(!found.contains_key(&one.name), "{} came twice", one.name);
@@ -63,7 +72,9 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
         ask(&server, words).await;
     }
     let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let found = listed(&keeper, "*").await.unwrap();
+    let certain = listed(&keeper, "*").await.unwrap();
+    assert_eq!(Vec::from_iter(certain.keys()), ["line", "lock", "permits", "rw"]);
+    let found = with_foreign(&keeper).await;
     let kinds: Vec<_> = found
         .iter()
         .map(|(name, one)| (name.as_str(), one.kind.unwrap()))
@@ -102,6 +113,7 @@ async fn unrelated_keys_are_not_inspected() {
     let mut all = redis::pipe();
     for number in 0..200 {
         all.pset_ex(format!("page:{number}"), "<p>a cached page</p>", 600_000);
+        all.pset_ex(format!("session:{number}"), r#"{"user":7}"#, 600_000);
         all.set(format!("setting:{number}"), "on");
         all.sadd(format!("tags:{number}"), "new");
     }
@@ -144,10 +156,7 @@ async fn values_larger_than_a_lock_are_not_read() {
     for (key, value) in [("stock", &b"5"[..]), ("lockkeeper_number:{stock}", b"\xff")] {
         let _: redis::Value = server.query(cmd("SET").arg(key).arg(value)).await;
     }
-    assert_eq!(
-        listed(&keeper, "*").await.unwrap()["stock"].kind,
-        Some(ObjectKind::Number)
-    );
+    assert_eq!(with_foreign(&keeper).await["stock"].kind, Some(ObjectKind::Number));
     // Inspecting the key by name reports its Redis type.
     let found = keeper.inspect("pages").await.unwrap();
     assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Other("hash")), 0));

@@ -1,0 +1,33 @@
+//! Keys on Redis that may be locks of another library, or the application's data.
+
+use clap::Args;
+use lockkeeper::{Inspection, Layout, ObjectKind};
+
+/// Whether [foreign](Inspection::is_foreign) keys count as locks.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct Foreign {
+    /// Take other programs' strings on Redis for locks; they may be locks of rslock or SET NX, but also cache entries
+    #[arg(long = "foreign", id = "foreign")]
+    pub is_lock: bool,
+}
+
+impl Foreign {
+    /// Whether the key counts as data although it is stored like a lock.
+    pub(crate) fn is_data(self, found: &Inspection) -> bool {
+        !self.is_lock && found.is_foreign()
+    }
+
+    /// Reduces a key that counts as data to its name and type.
+    pub(crate) fn classify(self, found: Inspection) -> Inspection {
+        if !self.is_data(&found) {
+            return found;
+        }
+        let mut data = Inspection::from(match (found.kind, found.layout) {
+            (Some(ObjectKind::Number), _) => ObjectKind::Number,
+            (_, Some(Layout::Plain)) => ObjectKind::Other("string"),
+            _ => ObjectKind::Other("hash"),
+        });
+        data.name = found.name;
+        data
+    }
+}

@@ -1,0 +1,68 @@
+//! The program on a Redis that also holds the application's own data.
+
+use lockkeeper_testkit::RedisServer;
+
+use super::listing::listed;
+use super::stage::{execute, exists, holder, run, text};
+
+const SECRET: &str = "4242424242";
+
+/// Each of these keys could be a lock or a semaphore of another library.
+const DATA: [&[&str]; 6] = [
+    &["SET", "session", r#"{"card":4242424242}"#, "EX", "3600"],
+    &["SET", "pair", "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:4242424242"],
+    &["SET", "code", SECRET, "EX", "3600"],
+    &["SET", "counter", SECRET],
+    &["SET", "page", "<p>card 4242424242</p>"],
+    &["HSET", "views", SECRET, "12"],
+];
+
+async fn server_with_data() -> RedisServer {
+    let server = RedisServer::start();
+    for words in DATA {
+        execute(&server, words).await;
+    }
+    server
+}
+
+#[test(wire, multi_thread)]
+async fn foreign_strings_are_listed_only_on_request() {
+    let server = server_with_data().await;
+    let _hash = holder(&server, &[], "hash").await;
+    let _plain = holder(&server, &["--layout", "plain"], "plain").await;
+    let job = ["run", "--layout", "plain", "--at-least", "1h", "job", "--", "true"];
+    assert!(run(&server.url(), &job).status.success());
+    let names = |words| Vec::from_iter(listed(&server.url(), words).into_keys());
+    assert_eq!(names(&["--limit", "3"]), ["hash", "job", "plain"]);
+    assert_eq!(names(&[]), ["hash", "job", "plain"]);
+    assert_eq!(
+        names(&["--foreign"]),
+        ["code", "counter", "hash", "job", "pair", "plain", "session"]
+    );
+    for words in [
+        &["ls", "--json", "--foreign", "session"][..],
+        &["show", "--json", "--foreign", "session"],
+        &["unlock", "--force", "--json", "--foreign", "session"],
+    ] {
+        let printed = text(&run(&server.url(), words).stdout);
+        assert!(printed.contains("held_ms") && !printed.contains(SECRET), "{printed}");
+    }
+}
+
+#[test(wire, multi_thread)]
+async fn unlock_removes_only_what_show_calls_a_lock() {
+    let server = server_with_data().await;
+    for name in DATA.map(|words| words[1]) {
+        let shown = text(&run(&server.url(), &["show", "--json", name]).stdout);
+        assert!(shown.contains(r#""state":"set""#) && !shown.contains(SECRET), "{shown}");
+        let refused = run(&server.url(), &["unlock", "--force", name]);
+        assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+        assert!(exists(&server, name).await, "{name}");
+
+        let shown = text(&run(&server.url(), &["show", "--foreign", name]).stdout);
+        let is_lock = shown.contains("kind    mutex");
+        run(&server.url(), &["unlock", "--force", "--foreign", name]);
+        assert_eq!(is_lock, name != "counter", "{shown}");
+        assert_eq!(exists(&server, name).await, !is_lock, "{name}");
+    }
+}
