@@ -13,6 +13,7 @@ mod elect;
 #[cfg(target_os = "linux")]
 mod holder;
 mod listing;
+#[cfg(target_os = "linux")]
 mod login;
 mod manual;
 #[cfg(target_os = "linux")]
