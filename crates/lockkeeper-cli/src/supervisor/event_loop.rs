@@ -188,8 +188,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         if self.explain_at.take_if(|due| *due <= Moment::now()).is_some() {
             let group = self.group();
             print_error(format_args!(
-                "COMMAND has exited, but the lock is held until its process group {group} is empty; \
-                 kill -s KILL -- -{group} ends it"
+                "COMMAND has exited; holding the lock until the rest of its process group {group} has exited too"
             ));
         }
     }

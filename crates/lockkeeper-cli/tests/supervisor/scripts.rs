@@ -25,9 +25,9 @@ fn start(stage: &Stage) -> (Running, i32, i32) {
     (running, processes[0], processes[1])
 }
 
-fn await_sleep(script: i32) {
-    let name = || std::fs::read_to_string(format!("/proc/{script}/comm"));
-    eventually("the script's last line", || name().is_ok_and(|name| name == "sleep\n"));
+fn await_sleep(process: i32) {
+    let name = || std::fs::read_to_string(format!("/proc/{process}/comm"));
+    eventually("the start of sleep", || name().is_ok_and(|name| name == "sleep\n"));
 }
 
 /// Only a supervisor that still holds the lock forwards a signal.
@@ -107,18 +107,21 @@ fn a_command_that_ends_by_itself_may_leave_a_daemon() {
 #[test]
 fn after_the_interrupt_key_the_job_waits_and_can_be_suspended() {
     let stage = Stage::new(LONG_LEASE, 100);
-    std::fs::write(stage.path("service"), SERVICE).expect("written");
-    std::fs::write(stage.path("script"), SCRIPT).expect("written");
+    // A shell starts its background processes with SIGINT ignored.
+    let script = "sleep 300 & echo $$ $! >ready; exec sleep 300";
+    std::fs::write(stage.path("script"), script).expect("written");
     let mut screen = Screen::shell();
     let words = stage.words(&["sh", "script"]).join(" ");
     screen.command(&format!("cd {}; {words}", stage.path("").display()));
-    let script = stage.await_processes("ready")[0];
+    let processes = stage.await_processes("ready");
+    let (script, background) = (processes[0], processes[1]);
     await_sleep(script);
+    await_sleep(background);
     screen.type_keys("\u{3}");
     eventually("the script's end", || is_reaped(script));
     screen.type_keys("\u{1a}");
     screen.expect("Stopped");
-    stage.touch("go");
+    kill(Pid::from_raw(background), Signal::SIGKILL).expect("killed");
     screen.command("fg");
     screen.expect_code(130);
 }
