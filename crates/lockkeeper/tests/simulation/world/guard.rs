@@ -156,6 +156,7 @@ impl Guard {
         }
     }
 
+    #[expect(clippy::useless_conversion, reason = "only some of the views have a token")]
     pub(crate) fn handle(&self) -> Option<HoldHandle<()>> {
         with_each!(self, guard => Some(guard.handle().into()), Self::Counted(..) => None)
     }
