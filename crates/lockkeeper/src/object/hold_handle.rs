@@ -45,7 +45,7 @@ use crate::service::wait_queue::GuardInner;
 pub struct HoldHandle<T = Token> {
     /// A multi lock may have several.
     holds: Arc<[HoldView]>,
-    token: T,
+    only_token: T,
 }
 
 impl HoldHandle {
@@ -60,7 +60,7 @@ impl HoldHandle {
         };
         Self {
             holds: [view].into(),
-            token: inner.token,
+            only_token: inner.token,
         }
     }
 
@@ -76,7 +76,7 @@ impl HoldHandle {
     /// The fencing token. Send it with every write to the protected resource.
     #[must_use]
     pub const fn token(&self) -> Token {
-        self.token
+        self.only_token
     }
 }
 
@@ -84,15 +84,15 @@ impl From<HoldHandle> for HoldHandle<()> {
     fn from(handle: HoldHandle) -> Self {
         Self {
             holds: handle.holds,
-            token: (),
+            only_token: (),
         }
     }
 }
 
 impl<T> HoldHandle<T> {
-    pub(super) fn new(guards: &[Arc<GuardInner>], token: T) -> Self {
+    pub(super) fn new(guards: &[Arc<GuardInner>], only_token: T) -> Self {
         let holds = guards.iter().map(HoldView::of).collect();
-        Self { holds, token }
+        Self { holds, only_token }
     }
 
     /// The name of the object, or the first name of a multi lock.
@@ -101,7 +101,7 @@ impl<T> HoldHandle<T> {
         self.holds[0].name()
     }
 
-    /// The fencing token for one name of a multi lock, as in [`MultiLockGuard::token`](crate::MultiLockGuard::token).
+    /// The fencing token of one name, as in [`MultiLockGuard::token_of`](crate::MultiLockGuard::token_of).
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         let mut found = self.tokens().filter(|(member, _)| *member == name.as_ref());

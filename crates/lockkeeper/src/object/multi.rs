@@ -45,7 +45,7 @@ const MAX_NAMES: usize = 1_000;
 ///     .permit(etcd.semaphore("imports").permits(3))
 ///     .max_wait(Duration::from_secs(5));
 /// let guard = import.lock().await?;
-/// assert!(guard.token("prices").is_some());
+/// assert!(guard.token_of("prices").is_some());
 /// guard.unlock().await?;
 /// # Ok(()) }
 /// ```
@@ -249,7 +249,7 @@ impl Holds for Vec<Arc<GuardInner>> {
 ///
 /// let both = Keeper::embedded().multi_mutex(["b", "a"]).lock().await?;
 /// assert!(both.names().eq(["a", "b"]));
-/// assert!(both.token("a").is_some() && both.token("c").is_none());
+/// assert!(both.token_of("a").is_some() && both.token_of("c").is_none());
 /// assert_eq!(both.unlock().await?, Unlocked::Freed);
 /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
@@ -269,7 +269,7 @@ impl MultiLockGuard {
     /// It is `None` unless exactly one member has that name, and is exclusive. For the same name on several stores, use
     /// [`tokens`](Self::tokens).
     #[must_use]
-    pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
+    pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         self.handle().token_of(name)
     }
 

@@ -198,7 +198,7 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     .await;
     java.tell(format!("multi unlock {theirs}")).await;
     let guard = soon("both", waiting).await.unwrap().unwrap();
-    assert!(guard.token("multi-6-a") > Some(token));
+    assert!(guard.token_of("multi-6-a") > Some(token));
     assert!(!java.ask::<bool>(format!("multi tryLock {theirs}")).await);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert!(java.ask::<bool>(format!("multi tryLock {theirs}")).await);

@@ -67,9 +67,9 @@ async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavou
         sleep(secs(1_200)).await;
         assert_eq!(guard.state(), HoldState::Held);
         assert!(!behind.is_finished(), "two holders");
-        let token = guard.token(&name);
+        let token = guard.token_of(&name);
         guard.unlock().await.unwrap();
-        assert!(soon("the next grant", behind).await.unwrap().token(&name) >= token);
+        assert!(soon("the next grant", behind).await.unwrap().token_of(&name) >= token);
     }
 }
 

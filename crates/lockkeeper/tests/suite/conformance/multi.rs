@@ -45,7 +45,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
         let found = second.inspect(name).await.unwrap();
         assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
         assert_eq!(found.holders[0].owner, owner);
-        assert_eq!(found.token, stage.stored_token(guard.token(name).unwrap()));
+        assert_eq!(found.token, stage.stored_token(guard.token_of(name).unwrap()));
         for keeper in [&first, &second] {
             let refused = keeper.mutex(name).try_lock().await;
             assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
@@ -242,7 +242,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.multi_mutex(NAMES).lock().await.unwrap();
         for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
-            assert_eq!((reported, guard.token(name)), (*name, token));
+            assert_eq!((reported, guard.token_of(name)), (*name, token));
             assert!(
                 last[position] < token,
                 "token of {name}: {:?} then {token:?}",
@@ -250,7 +250,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
             );
             last[position] = token;
         }
-        assert_eq!(guard.token("d"), None);
+        assert_eq!(guard.token_of("d"), None);
         guard.unlock().await.unwrap();
     }
 }

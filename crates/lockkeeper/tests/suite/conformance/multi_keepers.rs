@@ -55,19 +55,19 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
     assert!(guard.names().eq(["write", "mutex", "read", "permit", "fair"]));
     for (name, owner) in guard.names().zip(guard.owners()) {
         assert_eq!(other.inspect(name).await.unwrap().holders[0].owner, owner, "{name}");
-        assert_eq!(guard.token(name).is_none(), ["read", "permit"].contains(&name));
+        assert_eq!(guard.token_of(name).is_none(), ["read", "permit"].contains(&name));
     }
     let found = other.inspect("mutex").await.unwrap();
-    assert_eq!(found.token, stage.stored_token(guard.token("mutex").unwrap()));
+    assert_eq!(found.token, stage.stored_token(guard.token_of("mutex").unwrap()));
     let tokens = Vec::from_iter(
         guard
             .names()
-            .filter_map(|name| Some((name.to_owned(), guard.token(name)?))),
+            .filter_map(|name| Some((name.to_owned(), guard.token_of(name)?))),
     );
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 
     let again = all.try_lock().await.unwrap();
-    assert!(tokens.iter().all(|(name, token)| again.token(name) > Some(*token)));
+    assert!(tokens.iter().all(|(name, token)| again.token_of(name) > Some(*token)));
 }
 
 #[test(on = STAGES)]

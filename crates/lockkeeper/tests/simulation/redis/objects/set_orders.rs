@@ -62,7 +62,7 @@ async fn one_name_on_two_servers_has_two_tokens() {
     let beds = [bed(), bed()];
     let [first, second] = beds.each_ref().map(|bed| bed.client().mutex("order"));
     let guard = MultiLock::new().mutex(first).mutex(second).lock().await.unwrap();
-    assert_eq!((guard.tokens().count(), guard.token("order")), (2, None));
+    assert_eq!((guard.tokens().count(), guard.token_of("order")), (2, None));
 }
 
 /// The two halves sort the servers in opposite orders, and each fills the queue of its first one.

@@ -157,7 +157,7 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     let token = thief.token();
     thief.unlock().await.unwrap();
     let guard = soon("both", waiting).await.unwrap().unwrap();
-    assert!(guard.state() == HoldState::Held && guard.token("a") > Some(token));
+    assert!(guard.state() == HoldState::Held && guard.token_of("a") > Some(token));
 }
 
 /// The caller has one member, and the grant of the other is on its way. From redisson/redisson#2714.

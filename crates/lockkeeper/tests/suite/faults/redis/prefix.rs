@@ -34,7 +34,7 @@ async fn prefixes_keep_names_apart(topology: Topology) {
     let set = ["b", "shop:c", "{d}:1", "{d}:2"];
     let several = shop.multi_mutex(set).lock().await.unwrap();
     assert_eq!(one.name(), "a");
-    assert!(set.iter().all(|name| several.token(name).is_some()));
+    assert!(set.iter().all(|name| several.token_of(name).is_some()));
 
     assert_eq!(listed(&shop, "*").await, ["a", "b", "shop:c", "{d}:1", "{d}:2"]);
     assert_eq!(listed(&shop, "?").await, ["a", "b"]);

@@ -48,7 +48,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
         let single = second.fenced_mutex(name).try_lock().await;
         assert!(matches!(single, Err(Error::Busy { .. })), "{single:?}");
         assert_eq!(first.inspect(name).await.unwrap().holders[0].owner, owner);
-        assert_eq!(first.inspect(name).await.unwrap().token, all.token(name));
+        assert_eq!(first.inspect(name).await.unwrap().token, all.token_of(name));
     }
     // Longer than the lease, with batches on every shard.
     tokio::time::sleep(Duration::from_secs(4)).await;
