@@ -8,13 +8,9 @@ use lockkeeper_testkit::RedisServer;
 use crate::contender::Contender;
 use crate::figure::{Figure, Figures};
 use crate::line::Line;
-use crate::load::Names;
 use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
 use crate::worker::Worker;
-
-/// Enough for the steps that make a keeper probe the server, and for that probe.
-const PROBE_WARM_UP: Duration = Duration::from_secs(3);
 
 /// The figures of each contender in one round.
 pub(crate) type Round = BTreeMap<Contender, Figures>;
@@ -82,15 +78,8 @@ impl<'a> Arena<'a> {
         let (url, length) = (self.server.url(line.delay), self.pace.turn * line.turns);
         for &contender in &contenders {
             self.connect(contender, line.processes, &url).await;
-            // The first pairs open connections and load scripts. On Redis, a keeper also probes before it batches.
-            let may_batch =
-                contender.is_ours() && self.deployment == Deployment::Redis && line.load.names != Names::One;
-            let warm_up = if may_batch && line.load.tasks > 1 {
-                PROBE_WARM_UP
-            } else {
-                self.pace.turn / 4
-            };
-            self.turn(contender, line, warm_up).await;
+            // The first pairs open connections and load scripts.
+            self.turn(contender, line, self.pace.turn / 4).await;
         }
         let mut rounds = Vec::new();
         for first in 0..usize::from(self.pace.rounds) {

@@ -132,8 +132,8 @@ pub(crate) struct Release {
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
     pub(crate) queue_entry: Option<QueueEntry>,
-    /// Whether other processes probably wait, so that a batch would skip this step.
-    pub(crate) is_contended: bool,
+    /// Whether this is the first release of a hold that has no known waiters, no queue entry and no cooldown.
+    pub(crate) is_uncontended: bool,
     /// Keeps the name reserved for the rest of a job's period. Without it, the period ends with the hold.
     pub(crate) cooldown: Option<Cooldown>,
     /// The requests of the owner id, if some may still run. The answer then says whether this release is final.
@@ -147,15 +147,17 @@ impl Release {
             target: Arc::clone(target),
             owner: owner.clone(),
             queue_entry: None,
-            is_contended: false,
+            is_uncontended: false,
             cooldown: None,
             unanswered: None,
         }
     }
 
-    /// Whether the step only ends a hold for which no waiter is known.
-    pub(crate) fn is_uncontended(&self) -> bool {
-        !self.is_contended && self.queue_entry.is_none() && self.cooldown.is_none()
+    /// Whether Redis may first try a cheaper request than the general script.
+    #[cfg(feature = "redis")]
+    pub(crate) fn may_skip_general_script(&self) -> bool {
+        let is_mutex = [&super::MUTEX, &super::PLAIN_MUTEX, &super::FENCED_MUTEX].contains(&self.target.spec);
+        is_mutex && self.is_uncontended && self.unanswered.is_none()
     }
 }
 

@@ -295,12 +295,13 @@ impl Hold {
 
     /// Builds the step that releases this hold.
     pub(super) fn release_step(&self) -> Release {
-        let queue_entry = self.grant.attempt.step.queue_entry();
+        let step = &self.grant.attempt.step;
+        let cooldown = self.grant.cooldown.filter(|_| self.keeps_period.load(Ordering::SeqCst));
         Release {
-            queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
-            is_contended: self.grant.attempt.step.waiting.is_some() || self.grant.block > 1,
-            cooldown: self.grant.cooldown.filter(|_| self.keeps_period.load(Ordering::SeqCst)),
-            unanswered: self.grant.attempt.step.requests.if_open(),
+            queue_entry: step.queue_entry().filter(|_| self.grant.may_enqueue_late),
+            is_uncontended: step.queue_entry().is_none() && self.grant.block <= 1 && cooldown.is_none(),
+            cooldown,
+            unanswered: step.requests.if_open(),
             ..Release::new(self.target(), self.owner())
         }
     }

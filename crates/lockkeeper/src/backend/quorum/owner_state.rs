@@ -133,6 +133,12 @@ impl NodeState {
         self.held_at.load(Ordering::Acquire)
     }
 
+    /// Like [`held_at`](Self::held_at), but `None` while a request may still run.
+    pub(super) fn held_at_if_settled(&self) -> Option<u64> {
+        let is_settled = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
+        is_settled.then(|| self.held_at())
+    }
+
     pub(super) fn note_refused(&self) {
         self.has_refused.store(true, Ordering::Release);
     }

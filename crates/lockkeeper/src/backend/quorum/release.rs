@@ -41,7 +41,10 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     }
 
     let was_refused = || state.refused.load(Ordering::Acquire);
-    let mut step = Release::new(&step.target, &step.owner);
+    let mut step = Release {
+        is_uncontended: step.is_uncontended && is_tracked,
+        ..Release::new(&step.target, &step.owner)
+    };
     if was_refused() {
         // Removing the records of a refused attempt must not wake waiters: another owner probably holds the lock.
         step.target = Arc::new(step.target.without_signal());
@@ -121,13 +124,17 @@ const fn freed_if(freed: bool, receivers: u64) -> Released {
 async fn release_on_node(
     call: QuorumCall,
     node: usize,
-    step: Release,
+    mut step: Release,
     state: Arc<OwnerState>,
 ) -> Result<Reply, StepError> {
     let _releasing = state.releasing(node);
+    // The cheaper request reports no time. That is enough if it is known to follow all requests of this owner id.
+    let follows = state.nodes[node].held_at_if_settled();
+    step.is_uncontended &= follows.is_some();
     let answer = call.on_node(node, step.into()).await?;
     let freed = matches!(answer.reply, Reply::Released(Released::Freed { .. }));
-    state.nodes[node].note_released(freed, answer.stamp);
+    let earliest = follows.map_or(0, |held_at| held_at + 1);
+    state.nodes[node].note_released(freed, answer.stamp.max(earliest));
     Ok(answer.reply)
 }
 

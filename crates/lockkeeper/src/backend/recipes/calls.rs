@@ -32,6 +32,11 @@ pub(crate) trait Calls: Sync {
         Err(StepError::not_offered(&step.target))
     }
 
+    /// The small script that is tried first, if the object has one.
+    fn acquire_uncontended(&self, _: &Acquire, _: Window) -> Option<ScriptCall> {
+        None
+    }
+
     /// The script that [`renew`](Self::renew) calls. Only holds with the same script share a batch.
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
         &RENEW
@@ -82,6 +87,19 @@ pub(super) fn grant_call(
     let (target, block) = (&step.target, step.block.max(1));
     let common = [target.key(), target.clock_key(), target.peer_token_key()];
     script.call_joined(&common, keys, &[&step.owner, &(step.ttl(), block), &window, argument])
+}
+
+/// Calls a script that uses `uncontended.lua`.
+pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
+    let target = &*step.target;
+    let keys = [
+        target.key(),
+        target.clock_key(),
+        target.peer_token_key(),
+        target.yield_key(),
+    ];
+    let arguments: [&dyn ScriptArg; 3] = [&step.owner, &step.ttl(), &window];
+    script.call_joined(&keys, target.grant_key().as_slice(), &arguments)
 }
 
 /// Calls a script that uses `number.lua`. Its own `keys` follow the counter, the leased permits and the kind record.

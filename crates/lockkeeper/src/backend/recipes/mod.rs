@@ -4,8 +4,6 @@
 
 pub(crate) mod barrier;
 #[cfg(feature = "redis")]
-pub(crate) mod batch;
-#[cfg(feature = "redis")]
 pub(crate) mod calls;
 mod counting_semaphore;
 mod election;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use redis::Cmd;
 
 use crate::backend::recipes::calls::Window;
-use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{Script, keys_of};
+use crate::backend::recipes::{calls_of, mutex, plain_mutex};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, ObjectSpec, Operation, Release,
-    Renew, SEMAPHORE, Step, Target, Waiting,
+    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, MUTEX, ObjectSpec, Operation,
+    PLAIN_MUTEX, Release, Renew, SEMAPHORE, Step, Target, Waiting,
 };
 
 const LEASE: u64 = 5_000;
@@ -168,6 +168,16 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
         Step::Inspect(_) => return None,
     };
     Some(call.expect("a sample is offered"))
+}
+
+/// The script calls that may come before or after [`call_of`]: the small scripts, and the one after a native release.
+pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
+    Vec::from_iter(match step {
+        Step::Acquire(step) => calls_of(step.target.spec).acquire_uncontended(step, WINDOW),
+        Step::Release(step) if step.target.spec == &PLAIN_MUTEX => Some(plain_mutex::release_uncontended_call(step)),
+        Step::Release(step) if step.target.spec == &MUTEX => Some(mutex::serve_waiters_call(step)),
+        _ => None,
+    })
 }
 
 /// All keys that the scripts of an object are sent.

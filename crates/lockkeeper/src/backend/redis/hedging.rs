@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
-use super::connection::batching::BatchCandidate;
 use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
 use super::{inspect, renewal, steps};
 use crate::engine::{
@@ -231,16 +230,7 @@ pub(super) fn after_unanswered(result: HedgeResult) -> HedgeResult {
 }
 
 /// Sends a step once. The rarer steps are boxed, because each request copies a future of the largest size.
-async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> HedgeResult {
-    let candidate = match connection {
-        StepConnection::Shared(connection) => BatchCandidate::of(connection, step),
-        StepConnection::Pooled(_) => None,
-    };
-    if let Some(candidate) = &candidate
-        && let Some(answer) = candidate.perform(step, until).await?
-    {
-        return Ok(answer);
-    }
+async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResult {
     match step {
         Step::Acquire(acquire) => steps::acquire(connection, acquire, until).await,
         Step::Renew(entries) => renewal::renew(connection, entries, until).boxed().await,

@@ -4,7 +4,8 @@
 //!
 //! 1. [`RedisEngine`] chooses the [`reconnecting`] connection for the caller's runtime.
 //! 2. [`hedging`] enforces the time limit, and repeats the step on another connection if the first stays silent.
-//! 3. [`steps`] and its siblings turn the step into a call of an [object's](crate::backend::recipes) script.
+//! 3. [`steps`] and its siblings turn the step into a call of an [object's](crate::backend::recipes) script. A mutex
+//!    first tries the cheaper requests in [`uncontended`].
 //! 4. [`connection`] sends the call, and [`reply`] parses the result.
 //!
 //! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
@@ -23,7 +24,6 @@ mod loading;
 mod naming;
 pub(crate) mod optimistic;
 mod pool;
-mod probe_schedule;
 pub(crate) mod process;
 mod reconnecting;
 mod refusal;
@@ -34,6 +34,7 @@ mod server;
 mod signals;
 pub(crate) mod slot;
 mod steps;
+mod uncontended;
 pub(crate) mod uptime;
 
 #[cfg(all(test, repository))]
@@ -105,7 +106,7 @@ impl RedisEngine {
             foreground: RwLock::default(),
             confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
             needs_sharding_check: AtomicBool::new(
-                server.config.replicas > 0 && !server.config.of_cluster && !server.config.is_one_server(),
+                server.config.replicas > 0 && !server.config.of_cluster && !server.config.has_sentinels(),
             ),
             signals: signals::start(&server, &keeper),
             updates: optimistic::Updates::new(&server, &keeper),
@@ -263,7 +264,7 @@ impl Engine for RedisEngine {
             let limit = self.server.config.options.response_limit;
             // A server that refuses writes may still be inspected, so only a proxy or a silence fails the connecting.
             if let Err(error) = self.check_not_sharded(limit).await
-                && (self.server.sharding.is_spread() || !matches!(error.cause, Cause::Refused(..)))
+                && (self.server.is_spread() || !matches!(error.cause, Cause::Refused(..)))
             {
                 return Err(connecting_error(error));
             }

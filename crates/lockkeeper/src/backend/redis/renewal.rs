@@ -38,7 +38,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
         let send_alone = async |place: usize| {
             let alone = renew_batch(connection, &holds[place..=place], until).await;
             if answer.is_ok() && alone.as_ref().is_ok_and(|alone| alone.reply != [Ok(Renewed::Gone)]) {
-                connection.server.sharding.note_spread();
+                connection.server.note_spread();
             }
             (vec![batch[place]], alone)
         };
@@ -77,7 +77,7 @@ impl BatchScope {
     fn of(connection: &Connection) -> Self {
         if connection.checks_slots() {
             Self::BySlot
-        } else if connection.server.sharding.is_spread() {
+        } else if connection.server.is_spread() {
             Self::ByName
         } else {
             Self::Together

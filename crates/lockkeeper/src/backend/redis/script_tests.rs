@@ -8,7 +8,6 @@ use redis::{Arg, Cmd};
 use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::backend::recipes::script::Script;
 use crate::backend::recipes::{calls_of, samples};
-use crate::backend::redis::connection::batching::BatchKind;
 use crate::backend::redis::connection::sharding::{PROBE, probe_call};
 use crate::backend::redis::inspect::{INSPECT, inspect_call};
 use crate::backend::redis::loading::all;
@@ -88,16 +87,8 @@ fn calls() -> Vec<SampleCall> {
     for spec in all_specs() {
         let target = target(spec);
         for step in samples::steps(&target, &samples::owner(spec)) {
-            if let Some(kind) = BatchKind::of(&step) {
-                let (script, command) = kind.call(&[&step; 3], samples::WINDOW);
-                let keys = match script.name() {
-                    "mutex/acquire_batch" => 10,
-                    "mutex/release_batch" => 15,
-                    "plain_mutex/acquire_batch" => 13,
-                    _ => 12,
-                };
-                calls.push((script, command, Some((keys, 3))));
-            }
+            let around = samples::calls_around(&step).into_iter();
+            calls.extend(around.map(|(script, command)| (script, command, None)));
             if matches!(step, Step::Renew(_)) {
                 continue;
             }
@@ -218,10 +209,6 @@ fn no_key_is_built_inside_a_script() {
                     .unwrap_or(arguments);
                     assert!(starts_with_key(arguments), "{}: {line}", script.name());
                 }
-            }
-            // This function passes its arguments on.
-            for arguments in line.split("are_absent(").skip(1) {
-                assert!(starts_with_key(arguments), "{}: {line}", script.name());
             }
         }
     }

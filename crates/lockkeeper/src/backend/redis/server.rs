@@ -1,14 +1,14 @@
 //! The state that all connections to one server share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use tokio::sync::{Notify, watch};
 
 use super::config::RedisConfig;
 use super::endpoint::Endpoint;
-use super::probe_schedule::ShardingState;
 use super::sentinel::Sentinels;
+use super::uncontended::Contention;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::base::pace::ReplyPace;
@@ -20,11 +20,13 @@ pub(super) struct Server {
     pub(super) clock: Arc<dyn Clock>,
     /// Tracked only if [`RedisConfig::learns_uptime`] is true.
     pub(super) uptime: Uptime,
-    pub(super) sharding: ShardingState,
+    pub(super) contention: Contention,
     pub(super) connect_pace: ReplyPace,
     /// Notified when a connection for requests breaks. The masters of a cluster share it.
     pub(super) disconnections: Arc<Notify>,
     locator: Locator,
+    /// Whether a key has been found on another server than the first key of a script.
+    is_spread: AtomicBool,
     round_trips: AtomicU64,
     /// Counts the errors that showed the server to be a replica.
     demotions: AtomicU64,
@@ -46,10 +48,11 @@ impl Server {
             config,
             clock,
             uptime: Uptime::default(),
-            sharding: ShardingState::default(),
+            contention: Contention::new(),
             connect_pace: ReplyPace::new(),
             disconnections: Arc::default(),
             locator,
+            is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),
             demotions: AtomicU64::new(0),
         }
@@ -87,6 +90,15 @@ impl Server {
 
     pub(super) fn demotions(&self) -> u64 {
         self.demotions.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_spread(&self) -> bool {
+        self.is_spread.load(Ordering::Relaxed)
+    }
+
+    /// Records that a proxy spreads the keys. No later probe overrules this, because a probe can miss a server.
+    pub(super) fn note_spread(&self) {
+        self.is_spread.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn count_request(&self) {

@@ -9,6 +9,7 @@ use super::config::RedisConfig;
 use super::connection::{Connection, FollowUps};
 use super::refusal::server_refused;
 use super::reply::{ScriptReply, Status, not_understood, number, time_left};
+use super::uncontended;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::ScriptCall;
@@ -41,11 +42,15 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
-    let call = calls_of(step.target.spec).acquire(step, window)?;
     let request = step.requests.acquiring(sent, window.use_by)?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
-    let result = run_with(connection, &call, &wait, sent, &parse).await;
+    let result = match uncontended::acquire(connection, step, window, &wait, sent)
+        .await
+        .transpose()
+    {
+        Some(result) => result,
+        None => acquire_in_general(connection, step, window, &wait, sent).await,
+    };
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.refused(error.effect),
@@ -60,6 +65,22 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
         return Err(StepError::possible(cause));
     }
     Ok(answer)
+}
+
+async fn acquire_in_general(
+    connection: &Connection,
+    step: &Acquire,
+    window: Window,
+    follow_ups: &FollowUps<'_>,
+    sent: Moment,
+) -> Result<(Answer, Vec<Value>), StepError> {
+    let call = calls_of(step.target.spec).acquire(step, window)?;
+    let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
+    let (answer, after) = run_with(connection, &call, follow_ups, sent, &parse).await?;
+    if let Reply::Acquired(Acquired::Busy(_)) = answer.reply {
+        connection.server.contention.note(&step.target.name, sent);
+    }
+    Ok((answer, after))
 }
 
 fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
@@ -103,7 +124,14 @@ pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Re
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
-    let call = calls_of(step.target.spec).release(step)?;
+    match uncontended::release(connection, step).await? {
+        Some(answer) => Ok(answer),
+        None => run_release(connection, calls_of(step.target.spec).release(step)?).await,
+    }
+}
+
+/// Runs a general release script.
+pub(super) async fn run_release(connection: &Connection, call: ScriptCall) -> Result<Answer, StepError> {
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::Released(match (reply.status, reply.rest) {
             (Status::Done, [receivers]) => Released::Freed {

@@ -24,7 +24,7 @@ pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
     };
     if let Some(found) = spread {
         out.add(Note, "sharded", found)
-            .why("Names cannot share a request, so many locks at once are slower. They are as safe.")
+            .why("Names cannot share a renewal, so many held locks cost more requests. They are as safe.")
             .remedy("Nothing needs to change. The other findings may describe only one of the servers.");
     }
     if facts.is_replica() {

@@ -33,6 +33,7 @@ impl WaitQueue {
         let (caller, first_reply) = oneshot::channel();
         let mut revocation = Revocation::of_hold(self, hold).in_order();
         if let Some(error) = failed {
+            revocation = revocation.after_fault();
             revocation.may_have_released = error.effect == Effect::Possible;
             self.core.meters.count(Counted::Revocation);
         }
@@ -48,7 +49,7 @@ impl WaitQueue {
 
     /// Revokes the owner id of a hold whose release was answered, but is not final.
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
-        let mut revocation = Revocation::of_hold(self, hold);
+        let mut revocation = Revocation::of_hold(self, hold).after_fault();
         // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
         revocation.only_repeats = answer.outvotes_leftovers;
         revocation.start();
@@ -56,7 +57,7 @@ impl WaitQueue {
 
     /// Revokes the owner id of a hold that is already lost or converted.
     pub(super) fn revoke_hold(self: &Arc<Self>, hold: &Hold) {
-        Revocation::of_hold(self, hold).start();
+        Revocation::of_hold(self, hold).after_fault().start();
     }
 
     /// Revokes the owner id of an attempt that was not granted.
@@ -134,6 +135,12 @@ impl Revocation {
         self
     }
 
+    /// Marks a release that is not the ordinary end of its hold.
+    const fn after_fault(mut self) -> Self {
+        self.release.is_uncontended = false;
+        self
+    }
+
     pub(super) fn start(mut self) {
         // Outside tokio, a cancelled acquire may still be on its way to the keeper's thread.
         self.requests.retire();
@@ -188,6 +195,7 @@ impl Revocation {
         self.release.unanswered = self.requests.if_open();
         let (name, step) = (&self.release.target.name, self.release.clone().into());
         let result = core.send::<Release>(Lane::Background, name, step, limit).await;
+        self.release.is_uncontended = false;
         self.requests.pace.note(core.clock_now().since(sent));
         let pause = match result {
             Ok(answer) => {

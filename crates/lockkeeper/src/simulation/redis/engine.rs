@@ -14,6 +14,7 @@ use super::steps::{describe, detach};
 use super::{ModelOptions, RedisDefect};
 use crate::backend::quorum::NodeEngine;
 use crate::backend::recipes::keys::name_of;
+use crate::backend::recipes::mutex::native;
 use crate::backend::redis::uptime::{ServerRun, Uptime};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
@@ -21,8 +22,8 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::engine::{
-    Answer, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, SignalTable,
-    Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+    Answer, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
+    Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
 
@@ -112,8 +113,45 @@ impl ModelEngine {
         Ok(limit.saturating_sub(began.elapsed()))
     }
 
+    /// Releases with native commands, and serves the waiters in a second request. Returns `None` if no hold ended.
+    async fn release_natively(&self, release: &Release, until: Instant) -> Result<Option<Answer>, StepError> {
+        let (sent, call) = (self.now(), describe(&release.clone().into(), self.server.node()));
+        let left = || until.saturating_duration_since(Instant::now());
+        let step = release.clone();
+        let end = move |server: &ModelServer| Ok(server.with_store(|store| native::release(store, &step)));
+        self.round_trips.fetch_add(1, Ordering::Relaxed);
+        let Some(replies) = self.send(call.clone(), left(), end).await? else {
+            return Ok(None);
+        };
+        let mut receivers = replies.receivers;
+        if replies.shows_waiters {
+            let target = Arc::clone(&release.target);
+            let serve =
+                move |server: &ModelServer| Ok(server.with_store(|store| native::serve_waiters(store, &target)));
+            self.round_trips.fetch_add(1, Ordering::Relaxed);
+            let served = self.send(call, left(), serve).await;
+            receivers = served
+                .map_err(|error| StepError::possible(error.cause))?
+                .unwrap_or(receivers);
+        }
+        Ok(Some(Answer::new(
+            Reply::Released(Released::Freed { receivers }),
+            sent,
+            0,
+        )))
+    }
+
     async fn perform_step(&self, mut step: Step, limit: Duration) -> Result<Answer, StepError> {
-        let limit = self.stay_connected(limit).await?;
+        let mut limit = self.stay_connected(limit).await?;
+        if let Step::Release(release) = &step
+            && native::is_native(release)
+        {
+            let until = Instant::now() + limit;
+            if let Some(answer) = self.release_natively(release, until).await? {
+                return Ok(answer);
+            }
+            limit = until.saturating_duration_since(Instant::now());
+        }
         let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(limit));
         let records = detach(&mut step);
         // A use-by of 0 would mean that no request is open.

@@ -1,8 +1,8 @@
 //! The model of Redis behind the network: one server, or the nodes of a quorum.
 //!
 //! A [`server`] runs the embedded steps, which the differential test holds against the scripts. A keeper's [`engine`]
-//! stands in for the driver, and has its [`subscriptions`]. Unlike the driver, it does not hedge or batch, its calls
-//! overtake each other, and it knows the server's time exactly.
+//! stands in for the driver, and has its [`subscriptions`]. Unlike the driver, it does not hedge, its calls overtake
+//! each other, it knows the server's time exactly, and it does not remember which names are contended.
 
 mod controls;
 mod engine;

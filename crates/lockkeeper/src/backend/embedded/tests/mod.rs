@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{EmbeddedEngine, EmbeddedState};
+use crate::backend::recipes::store::Store;
 use crate::backend::recipes::store::keyspace::{Now, Value};
 use crate::base::clock::{Clock, Moment};
 
@@ -60,6 +61,18 @@ impl EmbeddedEngine {
             server_time: self.server_time(at),
         };
         work(&mut state, now)
+    }
+
+    /// Runs `work` on the keys, and delivers the messages that it has published.
+    pub(crate) fn with_store<T>(&self, work: impl FnOnce(&mut Store<'_>) -> T) -> T {
+        let (output, outbox) = self.with_state(|state, now| {
+            let mut store = Store::new(&mut state.keyspace, now, &self.signals, state.has_timed_turns);
+            (work(&mut store), store.outbox)
+        });
+        for (channel, message) in outbox {
+            message.deliver(&self.signals, &channel);
+        }
+        output
     }
 
     /// Sets the server's clock back. Keys still expire when they would have.

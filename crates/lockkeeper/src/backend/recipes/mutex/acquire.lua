@@ -22,19 +22,8 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     7 commands when uncontended, up to 15 for another grant, 5 to 10 when busy, each O(log(blocks)). All checks
---          come before the first write, which a server that is out of memory refuses.
-
--- The uncontended case.
-local record, holder = take_time_as_token(KEYS[4]), ARGV[1]
--- The first PEXPIRE changes nothing. It shows that the lock will get its expiry.
-local may_expire = record and pcall('PEXPIRE', KEYS[1], ARGV[2]) == 0
-if may_expire and pcall('HSET', KEYS[1], holder, '1', holder .. '${GRANT_SUFFIX}', record) == 2 then
-  call('PEXPIRE', KEYS[1], ARGV[2])
-  return {0, now, now, 1}
-end
-
--- The general case.
+-- Cost     8 to 15 commands when granted, 5 to 10 when busy, each O(log(blocks)). All checks come before the first
+--          write, which a server that is out of memory refuses.
 local function check(owner)
   return check_priority(KEYS[4], ARGV[8], check_yield(KEYS[4], ARGV[6], ARGV[7], check_mutex(owner)))
 end

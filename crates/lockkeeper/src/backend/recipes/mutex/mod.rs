@@ -3,12 +3,14 @@
 mod embedded;
 mod hand_off;
 mod key;
+#[cfg(all(repository, feature = "redis", any(test, feature = "__simulation")))]
+pub(crate) mod native;
 #[cfg(feature = "redis")]
 mod redis;
 
 pub(crate) use self::hand_off::{grant_remotely, queued};
 pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, signal};
 #[cfg(feature = "redis")]
-pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call, raise_call};
+pub(crate) use self::redis::{FORCE_RELEASE, RELEASE, cooldown_call, native_release, raise_call, serve_waiters_call};
 
 pub(super) struct MutexSteps;

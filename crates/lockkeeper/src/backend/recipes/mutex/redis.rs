@@ -1,20 +1,21 @@
 //! The script calls of the mutex in Redisson's layout.
 
+use redis::{Cmd, Pipeline};
+
 use super::hand_off::HANDOFF_LUA;
 use super::{MUTEX_LUA, MutexSteps};
-use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
+use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, uncontended_call};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::backend::recipes::stored::cooldown_marker;
+use crate::backend::recipes::stored::{cooldown_marker, grant_field};
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target};
 
 scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
     ACQUIRE = "acquire";
+    ACQUIRE_UNCONTENDED = "acquire_uncontended";
     WAIT = "wait";
     RELEASE = "release";
-    ACQUIRE_BATCH = "acquire_batch";
-    RELEASE_BATCH = "release_batch";
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
     RAISE_TOKEN = "raise_token";
@@ -39,23 +40,17 @@ impl Calls for MutexSteps {
         })
     }
 
+    fn acquire_uncontended(&self, step: &Acquire, window: Window) -> Option<ScriptCall> {
+        Some(uncontended_call(&ACQUIRE_UNCONTENDED, step, window))
+    }
+
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
-        if let Some(cooldown) = step.cooldown {
-            let keys = [target.key(), target.channel(), fair_queue];
-            return Ok(cooldown_call(&COOLDOWN, &keys, step, cooldown));
-        }
-        let keys = [
-            target.key(),
-            target.channel(),
-            target.queue_key(),
-            target.clock_key(),
-            target.peer_token_key(),
-            target.yield_key(),
-            fair_queue,
-        ];
-        let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
-        Ok(RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default()]))
+        let target = &*step.target;
+        let keys = [target.key(), target.channel(), target.fair_queue_key()];
+        Ok(match step.cooldown {
+            Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
+            None => release_call(step, false),
+        })
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
@@ -65,6 +60,51 @@ impl Calls for MutexSteps {
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         raise_call(&RAISE_TOKEN, step)
     }
+}
+
+fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
+    let target = &*step.target;
+    let keys = [
+        target.key(),
+        target.channel(),
+        target.queue_key(),
+        target.clock_key(),
+        target.peer_token_key(),
+        target.yield_key(),
+        target.fair_queue_key(),
+    ];
+    let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
+    RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default(), &has_ended])
+}
+
+/// The commands that end a hold, wake the subscribers, and count the keys that show waiters.
+pub(crate) fn native_release(step: &Release, sharded: bool) -> Pipeline {
+    let (target, owner) = (&*step.target, step.owner.as_str());
+    let publish = if sharded { "SPUBLISH" } else { "PUBLISH" };
+    let mut commands = Pipeline::with_capacity(3);
+    commands.add_command(command_of(&["HDEL", target.key(), owner, &grant_field(owner)]));
+    commands.add_command(command_of(&[publish, target.channel(), "0"]));
+    // The lock is among these keys, because a proxy routes by the first one.
+    commands.add_command(command_of(&[
+        "EXISTS",
+        target.key(),
+        target.queue_key(),
+        target.yield_key(),
+        target.fair_queue_key(),
+    ]));
+    commands
+}
+
+/// Builds a command without growing its buffers.
+fn command_of(words: &[&str]) -> Cmd {
+    let mut command = Cmd::with_capacity(words.len(), words.iter().map(|word| word.len()).sum());
+    command.arg(words);
+    command
+}
+
+/// Serves the waiters of a lock that a [`native_release`] has freed, unless another owner has acquired it since.
+pub(crate) fn serve_waiters_call(step: &Release) -> ScriptCall {
+    release_call(step, true)
 }
 
 /// Calls the script of either layout that adopts the token of a quorum.

@@ -11,6 +11,7 @@
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  the owner's queue entry, "ttl tokens owner", or empty
+-- ARGV[3]  1 if HDEL has just ended the hold, so that only its waiters are left to serve, else 0
 --
 -- Reply    {0, server time, receivers}  released; 0 receivers after a hand-off
 --          {1, server time}             not held by this owner
@@ -18,20 +19,13 @@
 --
 -- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)). Works when
 --          the server is out of memory.
-
--- The uncontended case.
-if ARGV[2] == '' and are_absent(KEYS[3], KEYS[6], KEYS[7]) and end_hold(KEYS[1], ARGV[1]) then
-  return {0, now, publish(KEYS[2], '0')}
-end
-
--- The general case.
 local has_entry = ARGV[2] ~= ''
 if has_entry then
   pcall('ZREM', KEYS[3], ARGV[2])
 end
 local was_held, removed = end_hold(KEYS[1], ARGV[1])
-if was_held then
-  if are_absent(KEYS[3], KEYS[6], KEYS[7]) then
+if was_held or ARGV[3] == '1' and call('EXISTS', KEYS[1]) == 0 then
+  if pcall('EXISTS', KEYS[3], KEYS[6], KEYS[7]) == 0 then
     return {0, now, publish(KEYS[2], '0')}
   end
   local message = hand_off()

@@ -24,17 +24,9 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     6 commands when uncontended, up to 16 for another grant, 5 to 10 when busy, each O(log(blocks)). All checks
---          come before the first write, which a server that is out of memory refuses.
+-- Cost     9 to 16 commands when granted, 5 to 10 when busy, each O(log(blocks)). All checks come before the first
+--          write, which a server that is out of memory refuses.
 
--- The uncontended case.
-local record = take_time_as_token(KEYS[5])
-if record and pcall('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]).ok then
-  call('SET', KEYS[6], record, 'PX', ARGV[2])
-  return {0, now, now, 1}
-end
-
--- The general case.
 -- Returns the reply that refuses the request; or nothing, and whether the owner is the holder.
 local function check_plain(owner)
   local holder = get_string(KEYS[1])

@@ -4,6 +4,9 @@
 //! they also poll, because other libraries release without a message.
 
 #[cfg(feature = "redis")]
-pub(super) mod redis;
+mod redis;
+
+#[cfg(feature = "redis")]
+pub(crate) use self::redis::release_uncontended_call;
 
 pub(super) struct PlainMutexSteps;

@@ -1,7 +1,7 @@
 //! The script calls of the mutex in the plain layout.
 
 use super::PlainMutexSteps;
-use crate::backend::recipes::calls::{Calls, Window, grant_call};
+use crate::backend::recipes::calls::{Calls, Window, grant_call, uncontended_call};
 use crate::backend::recipes::mutex::{cooldown_call, raise_call};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
@@ -11,10 +11,10 @@ use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
 scripts! { "plain_mutex" with [NUMBER_LUA];
     ACQUIRE = "acquire";
+    ACQUIRE_UNCONTENDED = "acquire_uncontended";
     RENEW = "renew";
     RELEASE = "release";
-    ACQUIRE_BATCH = "acquire_batch";
-    RELEASE_BATCH = "release_batch";
+    RELEASE_UNCONTENDED = "release_uncontended";
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
     RAISE_TOKEN = "raise_token";
@@ -37,16 +37,20 @@ impl Calls for PlainMutexSteps {
         ))
     }
 
+    fn acquire_uncontended(&self, step: &Acquire, window: Window) -> Option<ScriptCall> {
+        Some(uncontended_call(&ACQUIRE_UNCONTENDED, step, window))
+    }
+
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
         &RENEW
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        let (key, channel, record) = (target.key(), target.channel(), target.token_key());
+        let keys = [target.key(), target.channel(), target.token_key()];
         Ok(match step.cooldown {
-            Some(cooldown) => cooldown_call(&COOLDOWN, &[key, channel, record], step, cooldown),
-            None => RELEASE.call(&[key, channel, target.yield_key(), record], &[&step.owner]),
+            Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
+            None => release_call(&RELEASE, step),
         })
     }
 
@@ -65,4 +69,15 @@ impl Calls for PlainMutexSteps {
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         raise_call(&RAISE_TOKEN, step)
     }
+}
+
+fn release_call(script: &'static Script, step: &Release) -> ScriptCall {
+    let target = &*step.target;
+    let keys = [target.key(), target.channel(), target.yield_key(), target.token_key()];
+    script.call(&keys, &[&step.owner])
+}
+
+/// Calls the small script that is tried first.
+pub(crate) fn release_uncontended_call(step: &Release) -> ScriptCall {
+    release_call(&RELEASE_UNCONTENDED, step)
 }

@@ -11,15 +11,8 @@
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     5 commands, 7 with waiters, O(1) and O(subscribers). Works when the server is out of memory.
-
--- The uncontended case.
+-- Cost     6 commands, O(1) and O(subscribers). Works when the server is out of memory.
 local holder = pcall('GETRANGE', KEYS[1], '0', '255')
-if holder == ARGV[1] and are_absent(KEYS[3]) and tonumber(pcall('DEL', KEYS[1], KEYS[4])) then
-  return {0, now, publish(KEYS[2], '0')}
-end
-
--- The general case.
 if holder == ARGV[1] then
   call('DEL', KEYS[1], KEYS[4])
   start_yield(KEYS[3])

@@ -10,9 +10,9 @@
 //! A library is split into paragraphs at empty lines, so its functions must not contain one. Each paragraph
 //! defines one `local` and may use only those above it.
 //!
-//! A script first checks its [`permissions`]. A body may begin with a part that comes before that check, and before the
-//! definitions that only the rest needs. That part starts with the line [`UNCONTENDED`], and ends at the line
-//! [`GENERAL`] or with the script. `uncontended.lua` has its rules.
+//! A script first checks its [`permissions`], unless its name ends in `_uncontended`. Such a script changes a lock with
+//! one command, or with commands that it has already run. If the server refuses one, it declines the request, and the
+//! general script reports the error.
 
 mod permissions;
 
@@ -57,10 +57,6 @@ const COMMON: &[LuaLibrary] = &[
     YIELD_LUA,
     PRIORITY_LUA,
 ];
-
-const UNCONTENDED: &str = "\n-- The uncontended case.\n";
-
-const GENERAL: &str = "\n-- The general case.\n";
 
 /// A script, and the command that runs it.
 pub(crate) type ScriptCall = (&'static Script, Cmd);
@@ -130,18 +126,15 @@ impl Script {
             .split_inclusive('\n')
             .take_while(|line| line.starts_with("--"));
         let (header, body) = self.file.split_at(header.map(str::len).sum());
-        let (uncontended, general) = match body.strip_prefix(UNCONTENDED) {
-            Some(rest) => rest.split_once(GENERAL).unwrap_or((rest, "")),
-            None => ("", body),
-        };
         let libraries = || COMMON.iter().chain(self.libraries);
-        let mut unused = Vec::from_iter(libraries().flat_map(|library| library.source.trim_end().split("\n\n")));
-        let [uncontended, general] = [uncontended, general].map(|part| with_definitions(part, &mut unused));
-        let check = match &*general {
-            "" => String::new(),
-            _ => permissions::check_of(&commands_in(&[&*uncontended, &general].concat())),
+        let definitions = libraries().flat_map(|library| library.source.trim_end().split("\n\n"));
+        let code = with_definitions(body, definitions.collect());
+        let check = if self.name.ends_with("_uncontended") {
+            String::new()
+        } else {
+            permissions::check_of(&commands_in(&code))
         };
-        let mut source = [header, &uncontended, &check, &general].join("\n");
+        let mut source = [header, &check, &code].join("\n");
         for (placeholder, value) in libraries().flat_map(|library| library.constants) {
             source = source.replace(placeholder, &value.to_string());
         }
@@ -163,7 +156,7 @@ impl Script {
     pub(crate) fn call_joined(&'static self, keys: &[&str], more: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
         let count = keys.len() + more.len();
         let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
-        // Enough for an acquire or a release. A batch grows the buffers.
+        // Enough for an acquire or a release. A batch of renewals grows the buffers.
         let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
         command.arg("EVALSHA").arg(self.variant(false).1).arg(count);
         command.arg(keys).arg(more);
@@ -186,14 +179,14 @@ impl Script {
     }
 }
 
-/// Puts the definitions that some code uses before it, and removes them from `unused`.
-fn with_definitions<'a>(code: &'a str, unused: &mut Vec<&'a str>) -> String {
+/// Puts the definitions that some code uses before it.
+fn with_definitions(code: &str, definitions: Vec<&str>) -> String {
     let mut paragraphs = vec![code];
-    for index in (0..unused.len()).rev() {
-        if let Some(name) = defined_name(unused[index])
+    for definition in definitions.into_iter().rev() {
+        if let Some(name) = defined_name(definition)
             && paragraphs.iter().any(|paragraph| uses(paragraph, name))
         {
-            paragraphs.insert(0, unused.remove(index));
+            paragraphs.insert(0, definition);
         }
     }
     paragraphs.join("\n\n")

@@ -93,10 +93,6 @@ pub(crate) struct RedisConfig {
     pub(super) sharded: bool,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
-    /// How many uncontended steps of mutexes must be in flight on a connection before further ones are batched.
-    pub(super) batch_threshold: usize,
-    /// Whether a test vouches that the address stands for one server.
-    skips_probe: bool,
 }
 
 impl RedisConfig {
@@ -164,11 +160,6 @@ impl RedisConfig {
 
     pub(crate) const fn is_encrypted(&self) -> bool {
         self.options.tls.is_some()
-    }
-
-    /// Whether the address stands for one server without a probe. Sentinels name a real server, never a proxy.
-    pub(super) const fn is_one_server(&self) -> bool {
-        self.has_sentinels() || self.skips_probe
     }
 
     /// Whether the client must detect restarts of this server.

@@ -8,12 +8,6 @@ use crate::error::Error;
 use crate::{Credentials, Keeper};
 
 impl RedisConfig {
-    /// Batches steps even on an idle connection, and without a probe.
-    pub(crate) fn batching_eagerly(mut self) -> Self {
-        (self.batch_threshold, self.skips_probe) = (0, true);
-        self
-    }
-
     fn login(&self) -> (Option<&str>, Option<&str>) {
         let login = &self.options.login;
         (login.user.as_deref(), login.password.as_deref())

@@ -154,8 +154,6 @@ impl RedisConfig {
             replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
             sharded: false,
             asking: false,
-            batch_threshold: 4,
-            skips_probe: false,
         })
     }
 }

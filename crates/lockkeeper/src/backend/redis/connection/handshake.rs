@@ -8,7 +8,6 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use super::{Batcher, Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
@@ -102,7 +101,6 @@ impl Connection {
             endpoint: Arc::clone(endpoint),
             offset: ServerOffset::new(server_time, sent, received),
             is_named: !matches!(replies[1], Value::ServerError(_)),
-            batcher: Batcher::new(),
             has_refused_slots: AtomicBool::new(false),
             driver,
             closed,

@@ -1,11 +1,10 @@
 //! One open connection: sends commands and runs scripts.
 //!
-//! [`handshake`] opens it, and [`sharding`] finds out which names may share a script.
+//! [`handshake`] opens it, and [`sharding`] finds out whether its address stands for several servers.
 //! A script call is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their
 //! callers.
 
 pub(crate) mod admin;
-pub(super) mod batching;
 mod handshake;
 pub(crate) mod sharding;
 
@@ -17,7 +16,6 @@ use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
-use self::batching::Batcher;
 use self::sharding::is_cross_slot;
 use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
@@ -51,7 +49,6 @@ pub(super) struct Connection {
     pub(super) offset: ServerOffset,
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
-    batcher: Batcher,
     /// Whether the server has refused a script with keys of different slots.
     has_refused_slots: AtomicBool,
     driver: DriverConnection,
@@ -200,7 +197,8 @@ impl Connection {
         Err(error)
     }
 
-    fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
+    /// Like [`request_all`](Self::request_all), but the caller enforces the time limit.
+    pub(super) fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
         let (mut driver, count) = (self.driver.multiplexed.clone(), commands.len());
         Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
     }

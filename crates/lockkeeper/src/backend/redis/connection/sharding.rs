@@ -1,29 +1,22 @@
-//! Finds out which names may share a script.
+//! Finds out whether one address stands for several servers.
 //!
-//! One address may stand for several servers. Some proxies refuse a script with keys of different slots. Others send it
-//! to the server of its first key, where it stores the other locks out of their callers' sight. Neither the handshake
-//! nor the absence of an error tells such a proxy from a single server.
+//! Some proxies refuse a script with keys of different slots. Others send it to the server of its first key. Neither
+//! the handshake nor the absence of an error tells such a proxy from a single server.
 //!
-//! So the client writes a key with a random name, and looks for it with scripts that random keys route. Only if all of
-//! them find it are acquires and releases batched. This *probe* runs in the background, on a connection of its own.
-//! Renewals need none, because a script that finds a hold has reached the right server.
+//! So the client writes a key with a random name, and looks for it with scripts that random keys route. Only the doctor
+//! and a keeper with `replicas=` need this *probe*, because each acquire has a script of its own.
 //!
 //! All keepers must agree on the clock key, so only a refusal by the server changes it. Each script names the one clock
 //! key of the server, until the server refuses a script for its slots. That script may be the probe.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 use redis::Value;
-use tokio::time::{Instant, timeout};
 
 use super::{Connection, is_script_missing};
 use crate::backend::recipes::script::{Script, ScriptCall};
-use crate::backend::redis::probe_schedule::{PROBE_LIMIT, ROUTES};
 use crate::backend::redis::refusal::server_refused;
-use crate::backend::redis::server::Server;
-use crate::base::lock;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -31,6 +24,10 @@ pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.
 
 /// The start of the keys of a probe.
 pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
+
+/// How many keys route a whole probe. They all miss a server with a thousandth of the keys in one probe of 1.2 million.
+#[cfg(feature = "doctor")]
+const ROUTES: usize = 14_000;
 
 /// How many routes the first round trip has. It is short, because most refusals and most proxies show at once.
 const FIRST_ROUND_LEN: usize = 16;
@@ -55,46 +52,10 @@ pub(crate) enum Sharding {
     Unknown,
 }
 
-/// Probes on a new connection, so that no other request waits behind the routes or for a silent shard.
-async fn probe_in_background(server: Arc<Server>, began: Instant) {
-    let probe = async {
-        let connection = Connection::open(&server).await?;
-        Ok::<_, StepError>((connection.probe(ROUTES).await?, connection.id))
-    };
-    let result = timeout(PROBE_LIMIT.saturating_sub(began.elapsed()), probe).await;
-    tracing::debug!(server = %server.config.server(), ?result, "probed whether one server has all keys");
-    let proof = match result {
-        Ok(Ok((Sharding::None, connection))) => Some(connection),
-        _ => None,
-    };
-    lock(&server.sharding.schedule).end_probe(began, proof);
-}
-
 impl Connection {
     /// Whether the server is known to check slots.
     pub(in crate::backend::redis) fn checks_slots(&self) -> bool {
         self.server.config.of_cluster || self.has_refused_slots.load(Ordering::Relaxed)
-    }
-
-    /// Whether a step may share a script with steps for other names. Starts a probe if one is due, and never waits.
-    pub(super) fn may_combine_names(&self) -> bool {
-        if self.checks_slots() {
-            return false;
-        }
-        if self.server.config.is_one_server() {
-            return true;
-        }
-        if self.server.sharding.is_spread() {
-            return false;
-        }
-        let (now, mut schedule) = (Instant::now(), lock(&self.server.sharding.schedule));
-        let (is_due, is_proven) = (schedule.count_step(self.id, now), schedule.is_proven(self.id, now));
-        drop(schedule);
-        if is_due {
-            let probe = probe_in_background(Arc::clone(&self.server), now);
-            self.batcher.runtime.spawn(probe.boxed());
-        }
-        is_proven
     }
 
     /// Runs a whole probe on this connection. The caller enforces the time limit.
@@ -110,10 +71,11 @@ impl Connection {
         if self.checks_slots() {
             return Ok(Sharding::BySlot);
         }
-        if self.server.config.is_one_server() {
+        // Sentinels name a real server, never a proxy.
+        if self.server.config.has_sentinels() {
             return Ok(Sharding::None);
         }
-        if self.server.sharding.is_spread() {
+        if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }
         let (mut left, mut round_len) = (routes, FIRST_ROUND_LEN);
@@ -159,7 +121,7 @@ impl Connection {
         // If key and script existed to the end, a server that lacked them was another one.
         if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || errors.iter().any(is_script_missing))
         {
-            self.server.sharding.note_spread();
+            self.server.note_spread();
             return Ok(Sharding::ByProxy);
         }
         let refusal = errors.into_iter().find(|error| !is_script_missing(error));

@@ -1,6 +1,5 @@
 //! The engine against real servers.
 
-mod batching;
 mod confirming;
 mod connecting;
 mod lanes;
@@ -17,6 +16,7 @@ mod semaphores;
 mod sharding;
 mod signals;
 mod tokens;
+mod uncontended;
 mod unknown;
 
 use std::sync::Arc;

@@ -1,8 +1,6 @@
 //! Script hashes, and servers that lack the scripts.
 
 use super::*;
-use crate::backend::recipes::calls::Window;
-use crate::backend::recipes::calls_of;
 use crate::backend::redis::loading::all;
 
 #[test(wire)]
@@ -40,47 +38,6 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
         );
         forget().await;
         assert_eq!(stage.force_release(&target).await, Ok(false));
-    }
-}
-
-/// Most pairs are uncontended, so each further command slows down most users.
-#[test(wire)]
-async fn an_uncontended_pair_runs_few_commands() {
-    let stage = Stage::new().await;
-    // A new name costs as much as a known one.
-    for (layout, counts) in [(Layout::Redisson, [11, 11]), (Layout::Plain, [11, 11])] {
-        let target = target(layout, &format!("{layout:?}"));
-        for expected in counts {
-            let acquire = Acquire {
-                yields: true,
-                ..asking(&target, &owner())
-            };
-            let release = Release::new(&target, &acquire.owner);
-            let calls = calls_of(target.spec);
-            let (seconds, _): (u64, u64) = stage.ask(&["TIME"]).await;
-            let window = Window {
-                use_by: (seconds + 60) * 1_000_000,
-                limit: 60_000_000,
-            };
-            let mut pair = redis::pipe();
-            pair.atomic().cmd("CONFIG").arg("RESETSTAT").ignore();
-            for (script, call) in [
-                calls.acquire(&acquire, window).unwrap(),
-                calls.release(&release).unwrap(),
-            ] {
-                pair.add_command(script.whole_call(&call, false)).ignore();
-            }
-            let mut connection = stage.server.connection().await;
-            let (stats,): (String,) = pair
-                .cmd("INFO")
-                .arg("stats")
-                .query_async(&mut connection)
-                .await
-                .unwrap();
-            // The reset and the two scripts count too.
-            let total = format!("total_commands_processed:{}\r", expected + 3);
-            assert!(stats.contains(&total), "{layout:?}: {stats}");
-        }
     }
 }
 

@@ -2,17 +2,13 @@
 
 use futures_util::future::join_all;
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{ManagedRedis, Restriction, wait_until};
+use lockkeeper_testkit::{ManagedRedis, Restriction};
 
 use super::*;
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::connection::sharding::Sharding;
-use crate::backend::redis::probe_schedule::ROUTES;
 use crate::engine::Cause;
 use crate::error::Refusal;
-
-/// Longer than a probe's own time limit.
-const PROBE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// An engine with the default settings.
 struct Client {
@@ -41,42 +37,23 @@ impl Client {
         panic!("each request was late");
     }
 
-    /// Acquires `count` free names, a hundred at a time. Returns their holds, and their tokens.
-    async fn burst(&self, count: usize) -> (Vec<Renew>, Vec<u64>) {
+    /// Acquires `count` free names, a hundred at a time.
+    async fn burst(&self, count: usize) -> Vec<Renew> {
         let new = |owner: Owner| renewing(&target(Layout::Redisson, owner.as_str()), &owner);
         let holds = Vec::from_iter((0..count).map(|_| new(owner())));
-        let acquire = async |hold: &Renew| match self.ask(Acquire::new(&hold.target, &hold.owner, 3_600_000)).await {
-            Ok(Acquired::Granted { first_token, .. }) => first_token,
-            other => panic!("{other:?}"),
+        let acquire = async |hold: &Renew| {
+            let result = self.ask(Acquire::new(&hold.target, &hold.owner, 3_600_000)).await;
+            assert!(matches!(result, Ok(Acquired::Granted { .. })), "{result:?}");
         };
-        let mut tokens = Vec::new();
         for holds in holds.chunks(100) {
-            tokens.extend(join_all(holds.iter().map(acquire)).await);
+            join_all(holds.iter().map(acquire)).await;
         }
-        (holds, tokens)
+        holds
     }
 
-    /// Starts the probe without the usual number of steps. Returns whether it found one server.
-    async fn probes(&self) -> bool {
-        self.engine.server.sharding.make_due();
-        self.burst(20).await;
-        self.verdict().await
-    }
-
-    async fn verdict(&self) -> bool {
-        let state = &self.engine.server.sharding;
-        wait_until("the end of the probe", PROBE_PATIENCE, async || {
-            state.verdict().is_some()
-        })
-        .await;
-        state.verdict().unwrap()
-    }
-
-    /// Whether concurrent acquires share scripts. A token is the time at which its script ran.
-    async fn batches(&self) -> bool {
-        let (_, mut tokens) = self.burst(40).await;
-        tokens.dedup();
-        tokens.len() < 20
+    /// Runs a whole probe.
+    async fn sharding(&self) -> Sharding {
+        Connection::open(&self.engine.server).await.unwrap().sharding().await
     }
 
     /// Asks for one name at a time, so that each request goes to the server of its name.
@@ -95,18 +72,19 @@ impl Client {
 async fn each_shard_gets_its_own_names(restriction: Restriction) {
     let redis = ManagedRedis::start(restriction).await;
     let client = Client::of(redis.url());
-    // The first steps on a server that checks slots show that, and no probe follows.
-    if restriction != Restriction::ChecksSlots {
-        assert!(!client.probes().await, "two holders: the probe has missed a shard");
-    }
-    let (holds, _) = client.burst(1_000).await;
+    let holds = client.burst(1_000).await;
     client.assert_excluded_by(&holds).await;
+    let expected = match restriction {
+        Restriction::ChecksSlots => Sharding::BySlot,
+        _ => Sharding::ByProxy,
+    };
+    assert_eq!(client.sharding().await, expected);
 }
 
 #[test(wire = [Restriction::SmallShard], stores = [Restriction::IgnoresHashTags, Restriction::ChecksSlots])]
 async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     let redis = ManagedRedis::start(restriction).await;
-    let (mut holds, _) = Client::of(redis.url()).burst(1_500).await;
+    let mut holds = Client::of(redis.url()).burst(1_500).await;
     holds[7].owner = owner();
     let mut expected = vec![Ok(Renewed::Held); holds.len()];
     expected[7] = Ok(Renewed::Gone);
@@ -114,19 +92,8 @@ async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     for _ in 0..2 {
         assert_eq!(client.ask(holds.clone()).await.unwrap(), expected);
     }
-    let is_spread = client.engine.server.sharding.is_spread();
+    let is_spread = client.engine.server.is_spread();
     assert_eq!(is_spread, restriction != Restriction::ChecksSlots);
-}
-
-#[test(wire)]
-async fn a_shard_that_a_renewal_has_found_outweighs_a_probe() {
-    let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
-    let client = Client::of(redis.url());
-    let (holds, _) = client.burst(50).await;
-    client.engine.server.sharding.assume_one_server();
-    client.ask(holds).await.unwrap();
-    let (holds, _) = client.burst(100).await;
-    client.assert_excluded_by(&holds).await;
 }
 
 /// The short probe misses this shard about once in four times, and a lazy keeper's callers keep trying.
@@ -134,8 +101,7 @@ async fn a_shard_that_a_renewal_has_found_outweighs_a_probe() {
 async fn replicas_stay_refused_once_a_small_shard_was_found() {
     let redis = ManagedRedis::start(Restriction::SmallShard).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
-    let connection = Connection::open(&client.engine.server).await.unwrap();
-    assert_eq!(connection.sharding().await, Sharding::ByProxy);
+    assert_eq!(client.sharding().await, Sharding::ByProxy);
     for _ in 0..40 {
         let refused = client.ask(asking(&target(Layout::Redisson, "a"), &owner())).await;
         let cause = refused.unwrap_err().cause;
@@ -144,26 +110,9 @@ async fn replicas_stay_refused_once_a_small_shard_was_found() {
 }
 
 #[test(stores = [Restriction::Renamed(&WITHHELD_COMMANDS), Restriction::Dragonfly])]
-async fn a_single_server_gets_batches_whatever_it_withholds(restriction: Restriction) {
+async fn a_single_server_is_recognised_whatever_it_withholds(restriction: Restriction) {
     let redis = ManagedRedis::start(restriction).await;
-    let client = Client::of(redis.url());
-    assert!(client.probes().await && client.batches().await);
-}
-
-#[test(long)]
-async fn a_keeper_probes_once_it_is_busy_and_leaves_nothing_behind() {
-    let server = RedisServer::start();
-    let client = Client::of(&server.url());
-    client.burst(ROUTES).await;
-    assert_eq!(server.calls("set").await, 0);
-    // The first steps of each hundred find the connection idle, and do not count.
-    client.burst(1_000).await;
-    assert!(client.verdict().await && client.batches().await);
-    assert!(!server.keys().await.iter().any(|key| key.contains("probe")));
-    wait_until("the probe's connection closes", PATIENCE, async || {
-        server.info_field("clients", "connected_clients").await == "2"
-    })
-    .await;
+    assert_eq!(Client::of(redis.url()).sharding().await, Sharding::None);
 }
 
 #[test(wire = [true, false])]
@@ -172,7 +121,9 @@ async fn a_probe_needs_only_its_own_keys(may_probe: bool) {
     let rules = format!("on >secret ~*test:* ~*clock* &* +@all {keys}");
     let server = RedisServer::builder().user("u", rules.trim_end()).start();
     let client = Client::of(&format!("redis://u:secret@{}", server.address()));
-    assert_eq!((client.probes().await, client.batches().await), (may_probe, may_probe));
+    let expected = if may_probe { Sharding::None } else { Sharding::Unknown };
+    assert_eq!(client.sharding().await, expected);
+    assert_eq!(server.keys().await, [""; 0]);
 }
 
 /// The first check fails without a result, which must not count as a single server.

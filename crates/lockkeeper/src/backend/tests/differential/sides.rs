@@ -10,7 +10,9 @@ use tokio::runtime::Handle;
 
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::embedded::tests::{Foreign, HandClock};
+use crate::backend::recipes::mutex::native;
 use crate::backend::redis::{RedisConfig, RedisEngine};
+use crate::engine::{Released, Reply, Step, StepError};
 
 const WRITE: &str = "redis.call('DEL', KEYS[1])
 redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))
@@ -42,8 +44,7 @@ impl<'a> Sides<'a> {
         reset.exec_async(&mut connection).await.unwrap();
         server.stop_clock(now);
         let (embedded, clock) = EmbeddedEngine::by_hand(now);
-        // A batch of one step pauses batching briefly, so both kinds of script run.
-        let config = RedisConfig::from_url(&server.url()).unwrap().batching_eagerly();
+        let config = RedisConfig::from_url(&server.url()).unwrap();
         let redis = RedisEngine::connect(config, clock.clone(), Handle::current());
         Self {
             redis: redis.await.unwrap_or_else(|error| panic!("{error}")),
@@ -53,6 +54,22 @@ impl<'a> Sides<'a> {
             connection,
             clock,
         }
+    }
+
+    /// Performs a step on the embedded engine, in as many parts as Redis gets it.
+    pub(super) fn expected(&self, step: Step) -> Result<Reply, StepError> {
+        if let Step::Release(release) = &step
+            && native::is_native(release)
+            && let Some(replies) = self.embedded.with_store(|store| native::release(store, release))
+        {
+            let serve = || {
+                self.embedded
+                    .with_store(|store| native::serve_waiters(store, &release.target))
+            };
+            let receivers = replies.shows_waiters.then(serve).flatten().unwrap_or(replies.receivers);
+            return Ok(Reply::Released(Released::Freed { receivers }));
+        }
+        Ok(self.embedded.perform_now(step)?.reply)
     }
 
     async fn script<T: redis::FromRedisValue>(&mut self, source: &str, key: &str, arguments: &[&str]) -> T {

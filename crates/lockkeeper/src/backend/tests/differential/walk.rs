@@ -116,10 +116,12 @@ impl<'a> Walk<'a> {
     }
 
     async fn step(&mut self, step: &Step, moves: &mut Moves) -> Result<(), Disagreement> {
+        // The step alone then decides whether the cheap requests are tried.
+        self.sides.redis.forget_contention();
         let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), PATIENCE).await;
         let mut expected_step = step.clone();
         (self.altered)(&mut expected_step);
-        let expected = self.sides.embedded.perform_now(expected_step);
+        let expected = self.sides.expected(expected_step);
         for (pair, handoffs) in self.heard.iter().zip(&mut self.handoffs) {
             while let Some(message) = pair[1].channel().next_notice() {
                 self.tally.count_handoff(&message);
@@ -127,7 +129,6 @@ impl<'a> Walk<'a> {
             }
         }
         let reported = reported.map(|answer| answer.reply);
-        let expected = expected.map(|answer| answer.reply);
         if let Step::Acquire(acquire) = step
             && let Ok(Reply::Acquired(Acquired::Granted { .. })) = &reported
         {

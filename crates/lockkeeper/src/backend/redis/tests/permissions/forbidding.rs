@@ -11,7 +11,6 @@ use redis::{Cmd, Value, cmd};
 use super::super::PATIENCE;
 use crate::backend::recipes::samples::{self, WINDOW};
 use crate::backend::recipes::script::{ScriptCall, words_of};
-use crate::backend::redis::connection::batching::BatchKind;
 use crate::backend::redis::inspect::inspect_call;
 use crate::base::lock;
 use crate::engine::{Inspect, Step};
@@ -79,8 +78,8 @@ impl Forbidding {
             seconds * 1_000_000 + micros >= now
         })
         .await;
-        if let Some(kind) = BatchKind::of(step) {
-            self.check(kind.call(&[step], WINDOW), true).await;
+        for call in samples::calls_around(step) {
+            self.check(call, true).await;
         }
         let call = match step {
             Step::Inspect(Inspect(name)) => inspect_call(name.clone()),
@@ -89,7 +88,7 @@ impl Forbidding {
         self.check(call, false).await;
     }
 
-    async fn check(&self, (script, call): ScriptCall, is_batch: bool) {
+    async fn check(&self, (script, call): ScriptCall, is_undone: bool) {
         let copy = |from: u8, to: u8| cmd("EVALSHA").arg((&self.hashes[0], 0, from, to)).take();
         let state = || cmd("EVALSHA").arg((&self.hashes[1], 0)).take();
         let set_user = |rule: String| cmd("ACL").arg(("SETUSER", "default", rule)).take();
@@ -113,7 +112,7 @@ impl Forbidding {
             requests.extend([forbid, call.clone(), allow, state(), copy(1, 0)]);
         }
         requests.extend([call, state()]);
-        requests.extend(is_batch.then(|| copy(1, 0)));
+        requests.extend(is_undone.then(|| copy(1, 0)));
         let replies = self.send(requests).await;
         let (runs, rest) = replies[2..].split_at(5 * commands.len());
         let (before, reply_if_allowed, done) = (lines(&replies[1]), &rest[0], lines(&rest[1]));
@@ -133,7 +132,8 @@ impl Forbidding {
             } else if reply == reply_if_allowed {
                 assert_eq!(after, done, "{case}");
             } else {
-                assert!(is_batch, "only a batch may skip a step: {case}");
+                let is_small = script.name().ends_with("_uncontended");
+                assert!(is_small, "only a small script may decline: {case}");
                 assert_eq!(after, before, "{case}");
             }
         }

@@ -1,10 +1,6 @@
 //! A forbidden expiry together with another restriction. No lock may stay without expiry.
 
-use redis::Value;
-
 use super::super::*;
-use crate::backend::recipes::calls::Window;
-use crate::backend::redis::connection::batching::BatchKind;
 
 /// `None` before Redis 7, which brought selectors and lets a script ask for its permissions.
 async fn recent_stage() -> Option<Stage> {
@@ -30,26 +26,6 @@ async fn a_command_that_is_allowed_only_for_other_keys_is_refused() {
     let error = stage.acquire(&step).await.unwrap_err();
     assert_eq!(stage.ask::<i64>(&["PTTL", "b"]).await, -2);
     assert!(format!("{error:?}").contains("'pexpire'"), "{error:?}");
-}
-
-#[test(wire)]
-async fn a_batch_skips_a_name_that_may_not_get_an_expiry() {
-    let Some(stage) = stage_with_selector().await else {
-        return;
-    };
-    let steps = ["a", "b"].map(|name| Step::from(asking(&target(Layout::Redisson, name), &owner())));
-    let (seconds, _): (u64, u64) = stage.ask(&["TIME"]).await;
-    let limit = 60_000_000;
-    let use_by = seconds * 1_000_000 + limit;
-    let kind = BatchKind::of(&steps[0]).unwrap();
-    let (script, call) = kind.call(&steps.each_ref(), Window { use_by, limit });
-    let batch = script.whole_call(&call, false);
-    let reply = batch
-        .query_async::<Vec<Value>>(&mut stage.server.connection().await)
-        .await;
-    assert_eq!(stage.ask::<i64>(&["PTTL", "b"]).await, -2);
-    assert!(stage.ask::<i64>(&["PTTL", "a"]).await > 0);
-    assert_eq!(reply.unwrap()[3..], [Value::Int(2), Value::Int(-1)]);
 }
 
 #[test(wire)]

@@ -88,6 +88,7 @@ impl Trial {
             forbidding.step(&self.stage.server, &step).await;
             return false;
         }
+        self.stage.engine.forget_contention();
         match self.stage.perform(step).await {
             Err(StepError {
                 cause: Cause::Refused(refusal, text),
@@ -265,18 +266,6 @@ impl Trial {
         let (first, second) = (owner(), owner());
         match kind {
             spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
-                // A new connection, because a refusal pauses batching.
-                let url = format!("redis://u:hunter2@{}", self.stage.server.address());
-                let config = RedisConfig::from_url(&url).unwrap().batching_eagerly();
-                let keeper = self.stage.keeper.handle().clone();
-                if let Ok(engine) = RedisEngine::connect(config, Arc::new(SystemClock), keeper).await {
-                    drop(
-                        engine
-                            .perform(Lane::Background, asking(&target, &first).into(), LIMIT)
-                            .await,
-                    );
-                }
-                self.admin(&["DEL", target.key()]).await;
                 // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
                 self.acquire(&target, &first, 5_000, None).await;
                 for token in [7, 1 << 52] {

@@ -109,7 +109,7 @@ impl Moves {
         }
         if what < 6 {
             return Step::Release(Release {
-                is_contended: self.random.bool(),
+                is_uncontended: self.random.bool(),
                 ..Release::new(&target, &owner)
             });
         }
@@ -149,7 +149,7 @@ impl Moves {
                 ..Release::new(&target, &owner)
             }),
             _ => Step::Release(Release {
-                is_contended: self.random.bool(),
+                is_uncontended: self.random.bool(),
                 ..Release::new(&target, &owner)
             }),
         }

@@ -1,0 +1,18 @@
+-- plain_mutex/release_uncontended: releases this owner's hold if no client polls, or else declines (plain layout).
+--
+-- KEYS[1]  the lock: a string, the owner id
+-- KEYS[2]  the signal channel
+-- KEYS[3]  the yield record
+-- KEYS[4]  the grant record: "first size since"
+--
+-- ARGV[1]  owner id
+--
+-- Reply    receivers  released
+--          -1         declined
+--
+-- Cost     4 commands, O(1) and O(subscribers). Works when the server is out of memory.
+local is_holder = pcall('GETRANGE', KEYS[1], '0', '255') == ARGV[1]
+if is_holder and pcall('EXISTS', KEYS[3]) == 0 and tonumber(pcall('DEL', KEYS[1], KEYS[4])) then
+  return publish(KEYS[2], '0')
+end
+return -1

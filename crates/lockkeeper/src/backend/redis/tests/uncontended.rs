@@ -1,0 +1,225 @@
+//! The cheap requests for a mutex that nobody else wants, and what makes them give way to the general scripts.
+
+use lockkeeper_testkit::wait_until;
+
+use super::*;
+use crate::backend::embedded::tests::HandClock;
+use crate::backend::recipes::keys::CLOCK_KEY;
+use crate::base::kind::ObjectKind;
+use crate::engine::{Cause, FAIR_MUTEX, Notice, Waiting};
+use crate::error::{Effect, Refusal};
+
+const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
+
+/// An engine with its connection open and its scripts loaded.
+async fn stage() -> Stage {
+    let stage = Stage::new().await;
+    let loaded = crate::Keeper::builder().load_scripts(&stage.server.url()).await;
+    assert_eq!(loaded.unwrap()[0].1, Ok(()));
+    stage.inspect(&target(Layout::Plain, "other")).await;
+    stage
+}
+
+/// The release of a holder that knows of no waiter.
+async fn unlock(stage: &Stage, hold: &Acquire) -> Result<Released, StepError> {
+    let step = Release {
+        is_uncontended: true,
+        ..Release::new(&hold.target, &hold.owner)
+    };
+    Ok(stage.perform(step).await?.reply)
+}
+
+fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
+    Acquire {
+        waiting: Some(Waiting {
+            waited: 0,
+            grace: 20_000,
+        }),
+        ..asking(target, &Owner::from_text(owner))
+    }
+}
+
+/// Sends a step of another process, so that the engine of the stage does not learn of it.
+async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
+    let other = connecting(&stage.server.url(), &stage.keeper).await.unwrap();
+    let engine: &dyn Engine = &*other;
+    engine.ask(Lane::Background, step, PATIENCE).await.unwrap().reply
+}
+
+/// Most pairs are uncontended, so each further command slows down most users.
+#[test(wire, paused)]
+async fn a_pair_takes_two_requests_and_few_commands() {
+    let _stopped = stop_timers();
+    let stage = stage().await;
+    // The scripts themselves count as commands.
+    for (layout, scripts, commands) in [(Layout::Redisson, 1, 11), (Layout::Plain, 2, 12)] {
+        let step = asking(&target(layout, &format!("{layout:?}")), &owner());
+        stage.ask::<()>(&["CONFIG", "RESETSTAT"]).await;
+        let pair = async {
+            stage.granted(&step).await;
+            unlock(&stage, &step).await
+        };
+        assert_eq!(stage.counting(pair).await, (FREED, 2));
+        assert_eq!(stage.server.calls("evalsha").await, scripts);
+        let mut total = 0;
+        for command in "evalsha time exists zmscore zadd pexpire hset hdel publish set getrange del".split(' ') {
+            total += stage.server.calls(command).await;
+        }
+        assert_eq!(total, commands, "{layout:?}");
+        assert_eq!(stage.server.keys().await, [""; 0]);
+    }
+}
+
+#[test(wire)]
+async fn a_retry_of_a_small_grant_gets_the_same_token() {
+    let stage = stage().await;
+    for layout in BOTH {
+        let step = asking(&target(layout, &format!("{layout:?}")), &owner());
+        let granted = stage.granted(&step).await;
+        for key in [Some(step.target.key()), step.target.grant_key()].into_iter().flatten() {
+            assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", key]).await));
+        }
+        assert_eq!(stage.granted(&step).await, granted);
+    }
+}
+
+#[test(wire)]
+async fn the_general_script_decides_what_is_unusual() {
+    for layout in BOTH {
+        let stage = stage().await;
+        let acquire = async |name| stage.acquire(&asking(&target(layout, name), &owner())).await;
+        stage.ask::<()>(&["RPUSH", "list", "x"]).await;
+        let list = StepError::none(Cause::WrongKind(ObjectKind::Other("list")));
+        assert_eq!(acquire("list").await, Err(list.clone()));
+        stage.engine.forget_contention();
+        assert_eq!(
+            unlock(&stage, &asking(&target(layout, "list"), &owner())).await,
+            Err(list)
+        );
+        stage.ask::<()>(&["ZADD", CLOCK_KEY, "5000000000000000", "ahead"]).await;
+        assert_eq!(acquire("ahead").await, Ok(Acquired::granted(5_000_000_000_000_001, 1)));
+        let peer_token = ["SET", "redisson_lock_token:{fenced}", "6000000000000000"];
+        stage.ask::<()>(&peer_token).await;
+        assert_eq!(acquire("fenced").await, Ok(Acquired::granted(6_000_000_000_000_001, 1)));
+        stage.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
+        assert_eq!(acquire("free").await, Ok(Acquired::granted(7_000_000_000_000_001, 1)));
+    }
+}
+
+/// The engine's clock stands still here, so its knowledge lasts.
+#[test(wire, paused)]
+async fn only_the_first_attempt_pays_for_a_declined_script() {
+    let _stopped = stop_timers();
+    let stage = stage().await;
+    let (clock, config) = (Arc::new(HandClock::default()), stage.engine.server.config.clone());
+    let engine = RedisEngine::connect(config, clock.clone(), tokio::runtime::Handle::current()).await;
+    let engine: &dyn Engine = &*engine.unwrap();
+    let requests_for = async |name: &str| {
+        let (before, step) = (engine.round_trips(), asking(&target(Layout::Redisson, name), &owner()));
+        // The two clocks drift apart, which a long limit tolerates.
+        let limit = Duration::from_secs(600);
+        engine.ask(Lane::Background, step, limit).await.unwrap();
+        engine.round_trips() - before
+    };
+    assert_eq!(requests_for("busy").await, 1);
+    assert_eq!(requests_for("busy").await, 2);
+    for _ in 0..3 {
+        clock.advance(Duration::from_millis(900));
+        assert_eq!(requests_for("busy").await, 1);
+    }
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(requests_for("busy").await, 2);
+
+    // A mark ahead of the clock concerns all names.
+    stage.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
+    assert_eq!((requests_for("a").await, requests_for("b").await), (2, 1));
+}
+
+#[test(wire)]
+async fn a_release_leaves_the_hold_of_another_owner() {
+    let stage = stage().await;
+    for layout in BOTH {
+        let target = target(layout, &format!("{layout:?}"));
+        stage.granted(&asking(&target, &owner())).await;
+        assert_eq!(unlock(&stage, &asking(&target, &owner())).await, Ok(Released::NotThere));
+        assert_eq!(stage.inspect(&target).await.holders.len(), 1);
+    }
+}
+
+#[test(wire)]
+async fn a_queued_waiter_unknown_to_the_holder_gets_the_lock() {
+    let stage = stage().await;
+    let hold = asking(&target(Layout::Redisson, "a"), &owner());
+    stage.granted(&hold).await;
+    let subscription = stage.engine.listen(&hold.target.process_channel("waiter"));
+    subscription.channel().becomes_live().await;
+    of_other_process(&stage, waiting(&hold.target, "waiter:1")).await;
+    assert_eq!(unlock(&stage, &hold).await, FREED);
+    assert_eq!(stage.inspect(&hold.target).await.holders[0].owner.as_str(), "waiter:1");
+    let is_told = async || matches!(subscription.channel().next_notice(), Some(Notice::Granted(..)));
+    wait_until("the hand-off message", PATIENCE, is_told).await;
+}
+
+#[test(wire)]
+async fn a_fair_waiter_unknown_to_the_holder_is_woken() {
+    let stage = stage().await;
+    let hold = asking(&target(Layout::Redisson, "a"), &owner());
+    stage.granted(&hold).await;
+    let fair = Arc::new(Target::new(&FAIR_MUTEX, hold.target.name.clone()));
+    let subscription = stage.engine.listen(&fair.waiter_channel("waiter:1"));
+    subscription.channel().becomes_live().await;
+    of_other_process(&stage, waiting(&fair, "waiter:1")).await;
+    // The holder yields to whoever has received a message.
+    assert_eq!(unlock(&stage, &hold).await, Ok(Released::Freed { receivers: 1 }));
+}
+
+#[test(wire)]
+async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
+    for layout in BOTH {
+        let stage = stage().await;
+        let hold = asking(&target(layout, "a"), &owner());
+        stage.granted(&hold).await;
+        let polling = Acquire {
+            polls_for: 60_000,
+            ..asking(&hold.target, &owner())
+        };
+        of_other_process(&stage, polling).await;
+        let yield_record = async || stage.ask::<String>(&["GET", hold.target.yield_key()]).await;
+        assert!(yield_record().await.starts_with("0 "));
+        assert_eq!(unlock(&stage, &hold).await, FREED);
+        assert!(!yield_record().await.starts_with("0 "));
+    }
+}
+
+#[test(wire)]
+async fn a_full_server_refuses_acquires_and_performs_releases() {
+    for layout in BOTH {
+        let stage = stage().await;
+        let step = asking(&target(layout, "a"), &owner());
+        stage.granted(&step).await;
+        stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+        assert_eq!(unlock(&stage, &step).await, FREED);
+        let error = stage.acquire(&step).await.unwrap_err();
+        assert!(matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) && error.effect == Effect::None);
+        assert!(!stage.ask::<bool>(&["EXISTS", "a"]).await);
+    }
+}
+
+#[test(wire = ["hdel", "publish", "exists"])]
+async fn a_native_release_needs_only_hdel(forbidden: &str) {
+    let stage = stage().await;
+    let step = asking(&target(Layout::Redisson, "a"), &owner());
+    stage.granted(&step).await;
+    stage
+        .ask::<()>(&["ACL", "SETUSER", "default", &format!("-{forbidden}")])
+        .await;
+    let released = unlock(&stage, &step).await;
+    assert_eq!(stage.ask::<i64>(&["PTTL", "a"]).await > 0, forbidden == "hdel");
+    match released {
+        Err(error) => assert!(
+            forbidden == "hdel" && format!("{error:?}").contains("'hdel'"),
+            "{error:?}"
+        ),
+        released => assert_eq!(released, FREED),
+    }
+}
