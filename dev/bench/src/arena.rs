@@ -8,6 +8,7 @@ use lockkeeper_testkit::RedisServer;
 use crate::contender::Contender;
 use crate::figure::{Figure, Figures};
 use crate::line::Line;
+use crate::load::Names;
 use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
 use crate::worker::Worker;

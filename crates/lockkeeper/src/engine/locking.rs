@@ -70,6 +70,11 @@ impl Acquire {
         self.lease.max(self.period)
     }
 
+    /// Whether the caller has met no other caller so far.
+    pub(crate) const fn is_uncontended(&self) -> bool {
+        self.block <= 1 && self.waiting.is_none() && self.polls_for == 0 && self.starving.is_none()
+    }
+
     /// The queue entry that this step creates if the mutex is busy.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
         let waiting = self.waiting.filter(|_| self.target.hands_off_remotely())?;
@@ -156,7 +161,7 @@ impl Release {
     /// Whether Redis may first try a cheaper request than the general script.
     #[cfg(feature = "redis")]
     pub(crate) fn may_skip_general_script(&self) -> bool {
-        let is_mutex = [&super::MUTEX, &super::PLAIN_MUTEX, &super::FENCED_MUTEX].contains(&self.target.spec);
+        let is_mutex = [&super::MUTEX, &super::PLAIN_MUTEX].contains(&self.target.spec);
         is_mutex && self.is_uncontended && self.unanswered.is_none()
     }
 }

@@ -299,7 +299,7 @@ impl Hold {
         let cooldown = self.grant.cooldown.filter(|_| self.keeps_period.load(Ordering::SeqCst));
         Release {
             queue_entry: step.queue_entry().filter(|_| self.grant.may_enqueue_late),
-            is_uncontended: step.queue_entry().is_none() && self.grant.block <= 1 && cooldown.is_none(),
+            is_uncontended: step.is_uncontended() && cooldown.is_none(),
             cooldown,
             unanswered: step.requests.if_open(),
             ..Release::new(self.target(), self.owner())

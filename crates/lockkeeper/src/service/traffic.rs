@@ -21,7 +21,7 @@ use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::engine::{Answer, Cause, Engine, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
 
-/// How many requests of one [`RequestClass`] are in flight. That fills several batches or groups.
+/// How many requests of one [`RequestClass`] are in flight. That fills several groups of a session store.
 const MAX_CALLS: usize = 128;
 
 /// How many releases are in flight ahead of their class. Few are needed, unless all of a burst is awaited.

@@ -106,10 +106,9 @@ async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
 #[test(paused)]
 async fn a_waiter_subscribes_again_after_a_partition() {
     let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (bed.client(), bed.client());
-    let guard = other.mutex("a").lock().await.unwrap();
+    let (client, guard) = (bed.client(), bed.lock_after_waiting("a").await);
     let waiting = locking(&client.mutex("a"));
-    bed.somebody_listens("a").await;
+    sleep(ROUND_TRIP * 4).await;
     client.link.partition_for(secs(3));
     sleep(secs(7)).await;
     let unlocked = Instant::now();

@@ -15,6 +15,7 @@ pub(crate) mod cluster;
 mod config;
 mod confirming;
 pub(crate) mod connection;
+mod contention;
 mod endpoint;
 mod hedging;
 pub(crate) mod inspect;
@@ -130,6 +131,12 @@ impl RedisEngine {
         let engine = Self::new(config, clock, keeper);
         engine.ready().await?;
         Ok(engine)
+    }
+
+    /// Makes the next step try the cheap requests, whatever the earlier ones have met.
+    #[cfg(all(test, repository))]
+    pub(crate) fn forget_contention(&self) {
+        self.server.contention.forget();
     }
 
     /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.

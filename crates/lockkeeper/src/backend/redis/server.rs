@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{Notify, watch};
 
 use super::config::RedisConfig;
+use super::contention::Contention;
 use super::endpoint::Endpoint;
 use super::sentinel::Sentinels;
-use super::uncontended::Contention;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::base::pace::ReplyPace;

@@ -44,11 +44,8 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     let window = Window::of(connection, sent, until);
     let request = step.requests.acquiring(sent, window.use_by)?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    let result = match uncontended::acquire(connection, step, window, &wait, sent)
-        .await
-        .transpose()
-    {
-        Some(result) => result,
+    let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
+        Some(result) => result.map(|answer| (answer, Vec::new())),
         None => acquire_in_general(connection, step, window, &wait, sent).await,
     };
     match &result {
@@ -124,14 +121,10 @@ pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Re
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
-    match uncontended::release(connection, step).await? {
-        Some(answer) => Ok(answer),
-        None => run_release(connection, calls_of(step.target.spec).release(step)?).await,
+    if let Some(answer) = uncontended::release(connection, step).await? {
+        return Ok(answer);
     }
-}
-
-/// Runs a general release script.
-pub(super) async fn run_release(connection: &Connection, call: ScriptCall) -> Result<Answer, StepError> {
+    let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::Released(match (reply.status, reply.rest) {
             (Status::Done, [receivers]) => Released::Freed {

@@ -7,82 +7,43 @@
 //! The same round trip wakes the subscribers, and looks for waiters that the holder does not know of. If there are any,
 //! the general script then serves them.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::time::Duration;
-
 use redis::Value;
 
-use super::connection::{Connection, FollowUps};
-use super::reply::{not_understood, number};
-use super::steps::run_release;
+use super::connection::Connection;
+use super::refusal::server_refused;
+use super::reply::{ScriptReply, Status, not_understood, number};
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::{calls_of, mutex, plain_mutex};
-use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::name::Name;
+use crate::base::clock::Moment;
 use crate::engine::{Acquire, Acquired, Answer, PLAIN_MUTEX, Release, Released, Reply, StepError};
-
-/// How long a sign of contention counts. A busy name wastes one request in this time.
-const CONTENTION_TTL: Duration = Duration::from_secs(1);
-
-/// Names share this many entries by their hash. A collision only makes a name take the general scripts.
-const CONTENTION_ENTRIES: u64 = 1_024;
-
-/// Until when the steps on a server go straight to the general scripts.
-pub(super) struct Contention {
-    of_names: Vec<AtomicMoment>,
-    of_server: AtomicMoment,
-}
-
-impl Contention {
-    pub(super) fn new() -> Self {
-        Self {
-            of_names: (0..CONTENTION_ENTRIES).map(|_| AtomicMoment::default()).collect(),
-            of_server: AtomicMoment::default(),
-        }
-    }
-
-    fn of(&self, name: &Name) -> &AtomicMoment {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name.stored());
-        &self.of_names[usize::try_from(hash % CONTENTION_ENTRIES).unwrap_or(0)]
-    }
-
-    /// Records that another client holds this name, or waits for it.
-    pub(super) fn note(&self, name: &Name, now: Moment) {
-        self.of(name).raise(now.plus(CONTENTION_TTL));
-    }
-
-    fn is_known(&self, name: &Name, now: Moment) -> bool {
-        now < self.of(name).get()
-    }
-}
+use crate::error::Effect;
 
 /// Runs the small script of an acquire. Returns `None` if the general script must follow.
 pub(super) async fn acquire(
     connection: &Connection,
     step: &Acquire,
     window: Window,
-    follow_ups: &FollowUps<'_>,
     sent: Moment,
-) -> Result<Option<(Answer, Vec<Value>)>, StepError> {
+) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
-    let has_met_others = step.block > 1 || step.waiting.is_some() || step.polls_for > 0 || step.starving.is_some();
-    if has_met_others || step.ttl() == 0 || contention.is_known(name, sent) || sent < contention.of_server.get() {
+    // A declined request would wait for the replicas too.
+    let is_worth_trying = step.is_uncontended() && connection.server.config.replicas == 0;
+    if !is_worth_trying || step.ttl() == 0 || contention.affects_acquire(name, sent) {
         return Ok(None);
     }
     let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
-    let (reply, after) = connection.evaluate(script, &command, follow_ups).await?;
+    let (reply, _) = connection.evaluate(script, &command, &Vec::new).await?;
     let now = connection.server.now();
     match reply {
         Value::Int(0) => contention.note(name, now),
-        // The mark of a quorum's node is often ahead of its clock, and then the script declines every name.
-        Value::Int(-1) => contention.of_server.raise(now.plus(CONTENTION_TTL)),
+        Value::Int(-1) => contention.note_for_all_acquires(now),
         _ => {
             let server_time = number(&reply).ok_or_else(not_understood)?;
             connection.offset.learn(server_time, sent, now);
             let granted = Reply::Acquired(Acquired::granted(server_time, 1));
-            return Ok(Some((Answer::new(granted, sent, server_time), after)));
+            return Ok(Some(Answer::new(granted, sent, server_time)));
         }
     }
     Ok(None)
@@ -94,7 +55,10 @@ pub(super) async fn acquire(
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
     let (server, sent) = (&connection.server, connection.server.now());
     // `ASKING` admits only the next command.
-    if !step.may_skip_general_script() || server.config.asking || server.contention.is_known(&step.target.name, sent) {
+    if !step.may_skip_general_script()
+        || server.config.asking
+        || server.contention.affects_release(&step.target.name, sent)
+    {
         return Ok(None);
     }
     let receivers = if step.target.spec == &PLAIN_MUTEX {
@@ -110,29 +74,35 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
     let commands = mutex::native_release(step, connection.server.config.sharded);
     let replies = connection.send_all(&commands).await?;
-    let [Value::Int(1..), receivers, keys_of_waiters] = &replies[..] else {
-        return Ok(None);
-    };
-    if *keys_of_waiters != Value::Int(0) {
-        let server = &connection.server;
-        server.contention.note(&step.target.name, server.now());
-        // The hold has ended, so an error here is not the caller's. The waiters also poll.
-        let served = Box::pin(run_release(connection, mutex::serve_waiters_call(step))).await;
-        if let Ok(Reply::Released(Released::Freed { receivers })) = served.map(|answer| answer.reply) {
-            return Ok(Some(receivers));
+    let (receivers, keys_of_waiters) = match &replies[..] {
+        [Value::Int(1..), receivers, keys_of_waiters] => (number(receivers).unwrap_or(0), keys_of_waiters),
+        [Value::ServerError(error), ..] if error.code() != "WRONGTYPE" => {
+            // A proxy may have lost the reply. The general script would then report the hold as gone.
+            let error = server_refused(&connection.server.config, error);
+            return if error.effect == Effect::None {
+                Ok(None)
+            } else {
+                Err(error)
+            };
         }
+        _ => return Ok(None),
+    };
+    if *keys_of_waiters == Value::Int(0) {
+        return Ok(Some(receivers));
     }
-    Ok(Some(number(receivers).unwrap_or(0)))
+    let server = &connection.server;
+    server.contention.note(&step.target.name, server.now());
+    Ok(Some(
+        Box::pin(serve_waiters(connection, step)).await.unwrap_or(receivers),
+    ))
 }
 
-#[cfg(all(test, repository))]
-impl super::RedisEngine {
-    /// Makes the next step try the cheap requests, whatever the earlier ones have met.
-    pub(crate) fn forget_contention(&self) {
-        let Contention { of_names, of_server } = &self.server.contention;
-        of_names
-            .iter()
-            .chain([of_server])
-            .for_each(|until| until.set(Moment::ZERO));
-    }
+/// Hands a freed lock off or wakes its waiters, and returns the number of receivers.
+///
+/// The hold has ended, so an error is not the caller's. The waiters then rely on their timers.
+async fn serve_waiters(connection: &Connection, step: &Release) -> Option<u64> {
+    let (script, command) = mutex::serve_waiters_call(step);
+    let (reply, _) = connection.evaluate(script, &command, &Vec::new).await.ok()?;
+    let reply = ScriptReply::parse(&reply).ok()?;
+    number(reply.rest.first()?).filter(|_| reply.status == Status::Done)
 }

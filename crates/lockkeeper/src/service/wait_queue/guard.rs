@@ -181,7 +181,7 @@ impl WaitQueue {
     /// Sends the release once, from the caller's future.
     async fn release_directly(self: &Arc<Self>, hold: &Hold, deadline: Moment) -> Result<Released, StepError> {
         let (core, name) = (&self.core, &self.target.name);
-        let cancelled = OnDrop::new(|| self.release_in_background(hold));
+        let cancelled = OnDrop::new(|| self.release_after_cancel(hold));
         let limit = deadline
             .since(core.clock_now())
             .min(hold.request_limit(core.settings.response_limit));

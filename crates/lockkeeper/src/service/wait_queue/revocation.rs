@@ -47,6 +47,11 @@ impl WaitQueue {
         Revocation::of_hold(self, hold).in_order().start();
     }
 
+    /// Takes over an unlock that was cancelled after it had sent its release.
+    pub(super) fn release_after_cancel(self: &Arc<Self>, hold: &Hold) {
+        Revocation::of_hold(self, hold).in_order().after_fault().start();
+    }
+
     /// Revokes the owner id of a hold whose release was answered, but is not final.
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
@@ -135,7 +140,7 @@ impl Revocation {
         self
     }
 
-    /// Marks a release that is not the ordinary end of its hold.
+    /// Marks a release that is not the ordinary end of its hold. It may find nothing, so it takes the general script.
     const fn after_fault(mut self) -> Self {
         self.release.is_uncontended = false;
         self

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::{Matcher, busy};
-use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Refusal, Unlocked};
+use lockkeeper::{
+    Effect, Error, HoldState, Keeper, Layout, Lease, LossReason, NodeOutcome, ObjectKind, Refusal, Unlocked,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{FIVE, Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, outcomes};
@@ -192,7 +194,9 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
     nodes.all().for_each(|node| bed.node(node).remove("b"));
     assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
     sleep(secs(10)).await;
-    assert_eq!(first.traffic("b"), [nodes.0, 0, nodes.0]);
+    // A native release that finds nothing is followed by the general one.
+    let per_node = if bed.layout == Layout::Plain { 1 } else { 2 };
+    assert_eq!(first.traffic("b"), [nodes.0, 0, per_node * nodes.0]);
 }
 
 #[test(paused, model = QUORUMS)]

@@ -8,6 +8,7 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use super::{Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;

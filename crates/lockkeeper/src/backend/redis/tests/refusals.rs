@@ -155,7 +155,6 @@ fn user(without: &str, rest: &str) -> String {
         "set",
         "del",
         "pexpire",
-        "pexpireat",
         "pttl",
         "publish",
         "subscribe",
@@ -213,7 +212,12 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
 
     // A release works without permission to publish.
     as_user(&mut stage, "nochannel").await;
-    assert_eq!(stage.release(&held, &owner).await, Ok(Released::Freed { receivers: 0 }));
+    let release = Release {
+        is_uncontended: true,
+        ..Release::new(&held, &owner)
+    };
+    let released = stage.perform(release).await.unwrap().reply;
+    assert_eq!(released, Released::Freed { receivers: 0 });
 
     stage.ask::<()>(&["SCRIPT", "FLUSH"]).await;
     as_user(&mut stage, "noload").await;

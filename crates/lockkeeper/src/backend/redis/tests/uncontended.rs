@@ -1,6 +1,8 @@
 //! The cheap requests for a mutex that nobody else wants, and what makes them give way to the general scripts.
 
 use lockkeeper_testkit::wait_until;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::backend::embedded::tests::HandClock;
@@ -222,4 +224,51 @@ async fn a_native_release_needs_only_hdel(forbidden: &str) {
         ),
         released => assert_eq!(released, FREED),
     }
+}
+
+#[test(wire)]
+async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
+    let server = RedisServer::start();
+    // A proxy that loses the reply to a successful `HDEL`, and says so in its own words.
+    let (listener, upstream) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.address());
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut from_client, mut to_client) = client.into_split();
+            let (from_server, mut to_server) = TcpStream::connect(upstream).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+            tokio::spawn(async move {
+                let mut lines = BufReader::new(from_server).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    let line = if line == ":2" {
+                        "-ERR the backend is gone"
+                    } else {
+                        &line
+                    };
+                    drop(to_client.write_all(format!("{line}\r\n").as_bytes()).await);
+                }
+            });
+        }
+    });
+    let stage = Stage::through(server, &url, |config| config).await;
+    let hold = asking(&target(Layout::Redisson, "a"), &owner());
+    stage.granted(&hold).await;
+    let released = unlock(&stage, &hold).await;
+    assert_eq!(released.map_err(|error| error.effect), Err(Effect::Possible));
+}
+
+/// `WAIT` follows each script, and blocks while a replica is missing even if the script wrote nothing.
+#[test(wire, paused)]
+async fn a_busy_name_waits_for_replicas_only_once() {
+    let _stopped = stop_timers();
+    let stage = stage().await;
+    let step = asking(&target(Layout::Redisson, "a"), &owner());
+    stage.granted(&step).await;
+    let url = format!("{}?replicas=1", stage.server.url());
+    let config = RedisConfig::from_url(&url).unwrap();
+    let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
+    let engine: &dyn Engine = &*engine.unwrap();
+    let refused = engine.ask(Lane::Background, asking(&step.target, &owner()), 6 * PATIENCE);
+    assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
+    assert_eq!(stage.server.calls("wait").await, 1);
 }

@@ -11,6 +11,7 @@ mod remote_handoff;
 mod renewal;
 mod renewal_batches;
 mod stalled;
+mod unknown_waiters;
 mod wake_ups;
 
 use std::time::Duration;

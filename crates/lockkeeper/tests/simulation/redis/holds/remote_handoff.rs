@@ -34,7 +34,7 @@ async fn enqueue(bed: &Bed, mutex: &Mutex) -> Waiter {
 
 async fn held() -> (Bed, MutexGuard) {
     let bed = Bed::new(Layout::Redisson);
-    let guard = bed.client().mutex(NAME).lock().await.unwrap();
+    let guard = bed.lock_after_waiting(NAME).await;
     (bed, guard)
 }
 

@@ -78,7 +78,7 @@ async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) 
 async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     const WAITERS: usize = 500;
     let bed = Bed::new(layout);
-    let held = bed.client().mutex("herd").lock().await.unwrap();
+    let held = bed.lock_after_waiting("herd").await;
     let mutex = bed.client().mutex("herd");
     let mut waiters: Vec<_> = (0..WAITERS).map(|_| Box::pin(mutex.lock())).collect();
     for waiter in &mut waiters {

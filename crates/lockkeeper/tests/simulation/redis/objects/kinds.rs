@@ -48,10 +48,12 @@ async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
         let (granted, took) = timed(waiting).await;
         granted.unwrap();
         // The release and its signal take one round trip. A waiter that gets no hand-off needs another.
-        let most = if wanted == Kind::Spinning {
-            ms(50)
-        } else {
-            ROUND_TRIP * 2
+        let most = match (wanted, held) {
+            (Kind::Spinning, _) => ms(50),
+            (_, Kind::Fair | Kind::Fenced) => ROUND_TRIP * 2,
+            // The other holders release natively, and only their second request wakes a fair waiter or hands off.
+            (Kind::Fair | Kind::Several, _) => ROUND_TRIP * 3,
+            _ => ROUND_TRIP * 2,
         };
         assert!(took <= most, "{wanted:?} behind {held:?}: {took:?}");
     }

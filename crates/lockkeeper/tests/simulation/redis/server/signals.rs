@@ -17,10 +17,8 @@ fn subscriptions() -> Matcher {
     Matcher::kind(CallKind::Subscribe)
 }
 
-/// The time from an unlock to the grant of a subscribed waiter. In the plain layout, the waiter must ask for it.
-fn wake_up(layout: Layout) -> Duration {
-    ROUND_TRIP * if layout == Layout::Plain { 2 } else { 1 }
-}
+/// The time from an unlock to the grant of a subscribed waiter, if the holder did not know of it.
+const WAKE_UP: Duration = ROUND_TRIP.saturating_mul(2);
 
 /// Unlocks, and returns the time until the waiter has the lock. The waiter unlocks too.
 async fn pass(guard: MutexGuard, waiting: Waiting) -> Duration {
@@ -74,7 +72,7 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     bed.somebody_listens("poison").await;
     let ((unlocked, turns), took) = timed(async { tokio::join!(guard.unlock(), join_all(turns)) }).await;
     assert!(unlocked.is_ok() && turns.into_iter().all(|turn| turn.unwrap().is_ok()));
-    assert_eq!(took, wake_up(layout) + ROUND_TRIP, "local hand-offs take no time");
+    assert_eq!(took, WAKE_UP + ROUND_TRIP, "local hand-offs take no time");
     bed.nothing_left().await;
 }
 
@@ -115,7 +113,7 @@ async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
     assert_eq!(times_out_after(brief.lock()).await, ms(30));
     for (guard, waiting) in [first, second].into_iter().zip(waiting) {
         assert!(!waiting.is_finished());
-        assert_eq!(pass(guard, waiting).await, wake_up(layout));
+        assert_eq!(pass(guard, waiting).await, WAKE_UP);
     }
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.server().channels(), [""; 0]);
@@ -138,15 +136,11 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     bed.network.clear_log();
     let waiting = locking(&mutex);
     // In the plain layout, a waiter also polls after 50 to 100 ms.
-    let (quiet, after_the_signal) = if layout == Layout::Plain {
-        (ms(50), 1)
-    } else {
-        (secs(3), 0)
-    };
+    let quiet = if layout == Layout::Plain { ms(50) } else { secs(3) };
     sleep(quiet).await;
     assert_eq!(waiter.traffic("stale")[0], 2, "on arrival, and after the subscription");
-    assert_eq!(pass(guard, waiting).await, wake_up(layout));
-    assert_eq!(waiter.traffic("stale")[0], 2 + after_the_signal);
+    assert_eq!(pass(guard, waiting).await, WAKE_UP);
+    assert_eq!(waiter.traffic("stale")[0], 3);
 }
 
 /// A polling waiter does not subscribe. From redisson/redisson#3349.

@@ -1,7 +1,7 @@
 //! Remote hand-off of a mutex through real scripts and subscriptions. The simulation has its faults and its timing.
 
 use futures_util::{FutureExt, StreamExt};
-use lockkeeper::{Keeper, Layout};
+use lockkeeper::{Keeper, Layout, Mutex, MutexGuard};
 use lockkeeper_testkit::{Proxy, ReplicatedGroup, wait_until};
 use redis::cmd;
 
@@ -10,6 +10,14 @@ use crate::fixture::scripts::acquires;
 use crate::fixture::{Bed, SOON, soon};
 
 const NAME: &str = "baton";
+
+/// Locks behind another caller of the same keeper. Such a holder expects waiters, so its release hands off at once.
+async fn lock_after_waiting(mutex: &Mutex) -> MutexGuard {
+    let (guard, mut second) = (mutex.lock().await.unwrap(), Box::pin(mutex.lock()));
+    assert!((&mut second).now_or_never().is_none());
+    guard.unlock().await.unwrap();
+    soon("the freed lock", second).await.unwrap()
+}
 
 /// The release skips a waiter whose connection has closed. The next one needs only the message.
 #[test(multi_thread, wire)]
@@ -22,7 +30,7 @@ async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
     let doomed = Proxy::start(bed.server().address());
     let dead = Keeper::connect(&doomed.url()).await.unwrap();
     let (first, last) = (bed.direct().await, bed.behind_proxy().await);
-    let guard = first.mutex(NAME).lock().await.unwrap();
+    let guard = lock_after_waiting(&first.mutex(NAME)).await;
     let buried = locking(&dead.mutex(NAME));
     queued(1).await;
     drop(doomed);
@@ -82,7 +90,7 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
         })
         .await;
     };
-    let guard = soon("the free lock", first.mutex(NAME).lock()).await.unwrap();
+    let guard = lock_after_waiting(&first.mutex(NAME)).await;
     let mut on_old_master = locking(&left_behind.mutex(NAME));
     queued(1).await;
     // A second subscriber of the waiter's channel sees what the waiter sees.

@@ -29,7 +29,9 @@ async fn refused<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Refu
 fn assert_no_retry(bed: &Bed) {
     let mut seen = HashSet::new();
     for request in bed.proxy().log().iter().filter(|request| is_acquire(request)) {
-        let is_first = seen.insert((request.connection, owners_and_numbers(request).0));
+        // The general script follows a small one that has declined.
+        let script = request.argument(0).into_owned();
+        let is_first = seen.insert((request.connection, script, owners_and_numbers(request).0));
         assert!(is_first, "{request:?}");
     }
     assert!(!seen.is_empty());
@@ -165,6 +167,7 @@ async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition
     let mutex = |name| bed.mutex(&keeper, name);
     let lock = async |name| mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
     let (held, unlocked) = (lock("held").await, lock("unlocked").await);
+    Keeper::builder().load_scripts(&bed.server().url()).await.unwrap();
     let admin = condition.begin(&bed).await;
     bed.proxy().clear_log();
     if condition.refusal() == Refusal::Durability {

@@ -12,7 +12,7 @@ use crate::fixture::bed::locking;
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon, until};
 
-/// Each operation is one `EVALSHA`. The script source is not sent again.
+/// Each operation is one `EVALSHA`, or the three commands of a native release. No script's source is sent again.
 /// From mike-marcacci/node-redlock#77.
 ///
 /// It is timed, because a stall adds a hedged request.
@@ -26,13 +26,17 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     for _ in 0..100 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
-    assert_eq!(bed.proxy().requests() - requests, 200);
+    let per_pair = if layout == Layout::Plain { 2 } else { 4 };
+    assert_eq!(bed.proxy().requests() - requests, 100 * per_pair);
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();
-    assert_eq!(bed.proxy().requests() - requests, 203);
+    assert_eq!(bed.proxy().requests() - requests, 101 * per_pair + 1);
     for request in bed.proxy().log() {
-        assert_eq!(request.command, "EVALSHA", "{request:?}");
+        assert!(
+            ["EVALSHA", "HDEL", "PUBLISH", "EXISTS"].contains(&&*request.command),
+            "{request:?}"
+        );
         let bytes: usize = request.arguments.iter().map(Vec::len).sum();
         assert!(bytes < 300, "{bytes} bytes");
     }

@@ -106,11 +106,11 @@ async fn a_lost_reply_of_a_release_is_no_theft() {
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let steps = async || bed.server().calls("evalsha").await;
+    let steps = async || bed.server().calls("evalsha").await + bed.server().calls("hdel").await;
     let ran = steps().await;
     let twice = bed
         .proxy()
-        .on(Matcher::scripts().containing("twice"))
+        .on(Matcher::commands(["EVALSHA", "HDEL"]).containing("twice"))
         .times(1_000)
         .repeat_request();
     let (mutex, tokens) = (bed.mutex(&keeper, "twice"), bed.writes(CLOCK_KEY, "ZADD"));

@@ -1,0 +1,100 @@
+//! The native release of a holder that did not have to wait, and the waiters that have come since.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Keeper, Layout, Mutex, Unlocked};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{Bed, ROUND_TRIP, locking, ms, releases, secs, soon, spawn};
+
+const NAME: &str = "row";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Waiter {
+    Queued,
+    Fair,
+    Polling,
+}
+
+const WAITERS: [Waiter; 3] = [Waiter::Queued, Waiter::Fair, Waiter::Polling];
+
+impl Waiter {
+    fn of(self, keeper: &Keeper) -> Mutex {
+        match self {
+            Self::Queued => keeper.mutex(NAME),
+            Self::Fair => keeper.fair_mutex(NAME),
+            Self::Polling => keeper.spin_mutex(NAME),
+        }
+    }
+}
+
+/// The waiter is farther from the server, so it would lose every race.
+#[test(paused, model = WAITERS)]
+async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
+    const HOLD: Duration = ms(200);
+    let bed = Bed::new(Layout::Redisson);
+    let (mutex, client) = (bed.client().mutex(NAME), bed.client());
+    let _far = client.link.on(Matcher::requests()).delay_requests(ms(1));
+    let _holder = spawn(async move {
+        for _ in 0..1_000 {
+            let guard = mutex.lock().await.unwrap();
+            sleep(HOLD).await;
+            guard.unlock().await.unwrap();
+        }
+    });
+    sleep(HOLD / 2).await;
+    // A poller must also happen to poll during a yield.
+    let holds = if waiter == Waiter::Polling { 10 } else { 1 };
+    drop(waiter.of(&client).max_wait(HOLD * holds).lock().await.unwrap());
+}
+
+/// The first request ends the hold, and the second serves the waiters.
+#[test(paused, model = WAITERS)]
+async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
+    for (request, has_run) in [(1, false), (1, true), (2, false), (2, true)] {
+        let bed = Bed::new(Layout::Redisson);
+        let (holder, client) = (bed.client(), bed.client());
+        let guard = holder.mutex(NAME).lock().await.unwrap();
+        let (token, waiting) = (guard.token(), locking(&waiter.of(&client)));
+        sleep(ms(200)).await;
+        let rule = holder.link.on(releases(NAME)).nth(request);
+        let lost = if has_run {
+            rule.lose_replies()
+        } else {
+            rule.black_hole()
+        };
+        let (began, case) = (Instant::now(), format!("request {request}, has run: {has_run}"));
+        let is_unknown = has_run || request == 2;
+        let expected = if is_unknown { Unlocked::Ended } else { Unlocked::Freed };
+        assert_eq!((guard.unlock().await, lost.times_fired()), (Ok(expected), 1), "{case}");
+        let (next, at) = soon("the lock", waiting).await.unwrap().unwrap();
+        assert!(next.token() > token, "{case}");
+        // The response limit, and the longest pause of a poller.
+        assert!(at - began < secs(3), "{case}: {:?}", at - began);
+        next.unlock().await.unwrap();
+    }
+}
+
+/// Two messages would end this process's own yield. A fenced mutex has no queue entry that shows its wait.
+#[test(paused)]
+async fn a_holder_that_has_waited_releases_in_one_request() {
+    let bed = Bed::new(Layout::Redisson);
+    let (holder, client) = (bed.client(), bed.client());
+    bed.server().occupy(NAME, Layout::Redisson, Some(ms(20)));
+    let guard = holder.fenced_mutex(NAME).lock().await.unwrap();
+    let _waiting = locking(&client.fair_mutex(NAME));
+    sleep(ROUND_TRIP * 4).await;
+    guard.unlock().await.unwrap();
+    assert_eq!(holder.traffic(NAME)[2], 1);
+}
+
+#[test(paused)]
+async fn a_cancelled_unlock_is_repeated_in_one_request() {
+    let bed = Bed::new(Layout::Redisson);
+    let holder = bed.client();
+    let guard = holder.mutex(NAME).lock().await.unwrap();
+    assert!(tokio::time::timeout(ROUND_TRIP / 2, guard.unlock()).await.is_err());
+    sleep(secs(1)).await;
+    assert_eq!(holder.traffic(NAME)[2], 2);
+}
