@@ -37,6 +37,12 @@ fn assert_no_retry(bed: &Bed) {
     assert!(!seen.is_empty());
 }
 
+/// Loads all scripts, so that no request is repeated because its script was missing.
+async fn load_scripts(bed: &Bed) {
+    let loaded = Keeper::builder().load_scripts(&bed.server().url()).await;
+    assert_eq!(loaded.unwrap()[0].1, Ok(()));
+}
+
 fn refusal_of(error: &Error) -> Refusal {
     let shown = format!("{error} {error:?}");
     assert!(!shown.contains(CANARY), "a password in {shown}");
@@ -58,6 +64,7 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     let keeper = bed.behind_proxy_with(Keeper::builder().clock(clock.clone()), "").await;
     let lease = Lease::renewed(HOUR);
     let guard = bed.mutex(&keeper, "full").lease(lease).lock().await.unwrap();
+    load_scripts(&bed).await;
     configure(&bed, "maxmemory", "1").await;
     bed.proxy().clear_log();
     let other = bed.mutex(&keeper, "other").max_wait(HOUR);
@@ -167,7 +174,7 @@ async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition
     let mutex = |name| bed.mutex(&keeper, name);
     let lock = async |name| mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
     let (held, unlocked) = (lock("held").await, lock("unlocked").await);
-    Keeper::builder().load_scripts(&bed.server().url()).await.unwrap();
+    load_scripts(&bed).await;
     let admin = condition.begin(&bed).await;
     bed.proxy().clear_log();
     if condition.refusal() == Refusal::Durability {
@@ -259,8 +266,7 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
         .user("blind", &format!("on >{CANARY} ~elsewhere* &* +@all"))
         .start();
     let bed = Bed::on(server, layout);
-    // Loads the scripts.
-    drop(bed.direct().await);
+    load_scripts(&bed).await;
     for user in ["mute", "weak", "blind"] {
         let url = format!("redis://{user}:{CANARY}@{}/", bed.proxy().address());
         let keeper = Keeper::connect(&url).await.unwrap();
