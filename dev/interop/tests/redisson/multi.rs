@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, Lease, MultiLock, Unlocked};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
@@ -177,7 +177,12 @@ async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
 async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     let (java, far, keeper) = (stage().thread("multi-6"), RedisServer::start(), stage().keeper().await);
     let (ours, theirs) = on_two_servers("multi-6", &far).await;
-    let blocker = keeper.mutex("multi-6-a").lock().await.unwrap();
+    // A holder that has had to wait hands the lock off without freeing it.
+    let mutex = keeper.mutex("multi-6-a");
+    let (first, mut blocker) = (mutex.lock().await.unwrap(), Box::pin(mutex.lock()));
+    assert!(poll_immediate(&mut blocker).await.is_none());
+    first.unlock().await.unwrap();
+    let blocker = blocker.await.unwrap();
     let locking = java.start(format!("multi tryLock {theirs} 60000"));
     stage().waiting("mutex", "multi-6-a", 1).await;
     let waiting = tokio::spawn(async move { ours.lock().await });

@@ -113,7 +113,8 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::blocking_connect(&server.url()).unwrap();
-    drop(keeper.mutex("warm").blocking_lock().unwrap());
+    // A reply to this release during the wait would show that the server was reachable.
+    keeper.mutex("warm").blocking_lock().unwrap().blocking_unlock().unwrap();
     server.freeze();
     let budget = Duration::from_millis(700);
     let started = Instant::now();
