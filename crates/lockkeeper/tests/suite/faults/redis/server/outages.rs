@@ -114,7 +114,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::blocking_connect(&server.url()).unwrap();
     // A reply to this release during the wait would show that the server was reachable.
-    keeper.mutex("warm").blocking_lock().unwrap().blocking_unlock().unwrap();
+    keeper.mutex("warm").blocking_lock().unwrap().unlock().unwrap();
     server.freeze();
     let budget = Duration::from_millis(700);
     let started = Instant::now();
