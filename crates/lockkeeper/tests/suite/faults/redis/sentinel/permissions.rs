@@ -9,8 +9,8 @@ use crate::fixture::sentinel::{SOON, soon};
 
 /// What a mutex needs; see the guide's chapter on security.
 const MUTEX: &str = "~* &* +evalsha +script|load +time +ping +subscribe +unsubscribe +client|setname \
-    +exists +getrange +hdel +hexists +hget +hset +hstrlen +pexpire +pexpireat +pttl +publish +set +type \
-    +zadd +zmscore";
+    +exists +getrange +hdel +hexists +hget +hkeys +hlen +hset +hstrlen +lrange +pexpire +pexpireat +pttl \
+    +publish +pubsub|numsub +set +type +unlink +zadd +zmscore +zrange +zrank +zrem +zremrangebyrank";
 
 async fn set_user(server: &RedisServer, rules: &str) {
     let mut command = cmd("ACL");
