@@ -89,6 +89,7 @@ impl Contender {
     pub(crate) const fn has(self, object: Object) -> bool {
         match object {
             Object::Mutex => true,
+            Object::DroppedMutex => self.is_ours() || matches!(self, Self::Rslock),
             Object::FairMutex => matches!(self, Self::Lockkeeper | Self::Redisson),
             Object::TenMutexes => matches!(self, Self::Lockkeeper),
             Object::Semaphore => matches!(self, Self::Lockkeeper | Self::Redisson | Self::Curator),

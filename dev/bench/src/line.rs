@@ -45,6 +45,7 @@ const USUAL: Line = Line {
     figures: &[Rate, LongestWait],
 };
 
+const MANY_NAMES: Load = Load::new(64, Names::PerTask, Section::Empty);
 const NEW_NAMES: Load = Load::new(64, Names::Fresh, Section::Empty);
 const ONE_NAME: Load = Load::new(32, Names::One, Section::Yield);
 
@@ -54,6 +55,14 @@ pub(crate) const LINES: &[Line] = &[
         title: "one task, one core",
         shares_core: true,
         figures: &[Rate, ServerTime],
+        ..USUAL
+    },
+    Line {
+        name: "one-core-dropped",
+        title: "one task, one core, guard dropped",
+        load: USUAL.load.dropping(),
+        shares_core: true,
+        figures: &[Rate],
         ..USUAL
     },
     Line {
@@ -75,8 +84,15 @@ pub(crate) const LINES: &[Line] = &[
         name: "many-names",
         title: "64 tasks on 64 names",
         deployments: &[Redis, Cluster, ChecksSlots, Postgres, PgBouncer, Etcd, ZooKeeper],
-        load: Load::new(64, Names::PerTask, Section::Empty),
+        load: MANY_NAMES,
         figures: &[Rate, ServerTime, Writes],
+        ..USUAL
+    },
+    Line {
+        name: "many-names-dropped",
+        title: "64 tasks on 64 names, guards dropped",
+        load: MANY_NAMES.dropping(),
+        figures: &[Rate],
         ..USUAL
     },
     Line {
@@ -94,6 +110,13 @@ pub(crate) const LINES: &[Line] = &[
         ],
         load: NEW_NAMES,
         figures: &[Rate, ServerTime, Writes, KeysLeft, BytesLeft],
+        ..USUAL
+    },
+    Line {
+        name: "new-names-dropped",
+        title: "64 tasks, always new names, guards dropped",
+        load: NEW_NAMES.dropping(),
+        figures: &[Rate],
         ..USUAL
     },
     Line {
@@ -179,6 +202,14 @@ pub(crate) const LINES: &[Line] = &[
         name: "far-one-task",
         title: "0.5 ms away: one task",
         deployments: &[Redis, Postgres, Etcd, ZooKeeper],
+        delay: ROUND_TRIP,
+        figures: &[Rate],
+        ..USUAL
+    },
+    Line {
+        name: "far-dropped",
+        title: "0.5 ms away: one task, new names, guard dropped",
+        load: Load { tasks: 1, ..NEW_NAMES }.dropping(),
         delay: ROUND_TRIP,
         figures: &[Rate],
         ..USUAL

@@ -26,6 +26,8 @@ pub(crate) struct Load {
 #[value(rename_all = "verbatim")]
 pub(crate) enum Object {
     Mutex,
+    /// A mutex whose guard is dropped instead of unlocked. rslock must be unlocked, and only serves for comparison.
+    DroppedMutex,
     FairMutex,
     /// A multi mutex of ten names.
     TenMutexes,
@@ -66,6 +68,14 @@ impl Load {
             tasks,
             names,
             section,
+        }
+    }
+
+    /// The same load, with guards that are dropped.
+    pub(crate) const fn dropping(self) -> Self {
+        Self {
+            object: Object::DroppedMutex,
+            ..self
         }
     }
 }

@@ -110,6 +110,7 @@ enum Client {
 #[derive(Debug)]
 enum Lock {
     Mutex(Mutex),
+    Dropped(Mutex),
     Multi(MultiLock),
     Semaphore(Semaphore),
     Rslock(LockManager, String),
@@ -135,13 +136,15 @@ impl Client {
     fn lock(&self, object: Object, name: String) -> Lock {
         match (self, object) {
             (Self::Lockkeeper(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name)),
+            (Self::Lockkeeper(keeper), Object::DroppedMutex) => Lock::Dropped(keeper.mutex(&name)),
             (Self::Lockkeeper(keeper), Object::FairMutex) => Lock::Mutex(keeper.fair_mutex(&name)),
             (Self::Lockkeeper(keeper), Object::TenMutexes) => {
                 Lock::Multi(keeper.multi_mutex((0..10).map(|member| format!("{name}:{member}"))))
             }
             (Self::Lockkeeper(keeper), Object::Semaphore) => Lock::Semaphore(keeper.semaphore(&name).permits(PERMITS)),
             (Self::Plain(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name).layout(Layout::Plain)),
-            (Self::Rslock(managers), Object::Mutex) => {
+            (Self::Plain(keeper), Object::DroppedMutex) => Lock::Dropped(keeper.mutex(&name).layout(Layout::Plain)),
+            (Self::Rslock(managers), Object::Mutex | Object::DroppedMutex) => {
                 Lock::Rslock(managers[shard(&name, managers.len())].clone(), name)
             }
             (Self::Sql(pool), Object::Mutex) => Lock::Sql(pool.lock(name)),
@@ -168,6 +171,10 @@ impl Lock {
                 let guard = mutex.lock().await.expect("the lock is granted");
                 section.await;
                 guard.unlock().await.expect("the lock is released");
+            }
+            Self::Dropped(mutex) => {
+                let _guard = mutex.lock().await.expect("the lock is granted");
+                section.await;
             }
             Self::Multi(set) => {
                 let guard = set.lock().await.expect("the locks are granted");

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::service::OnDrop;
 use crate::service::attempt::{Attempt, AttemptOutcome, Budget, Request};
 use crate::service::outage::{FailureStreak, Patience};
-use crate::service::traffic::RequestClass;
+use crate::service::traffic::{RequestClass, ServerTraffic};
 
 impl WaitQueue {
     /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
@@ -46,23 +46,17 @@ impl WaitQueue {
             core.server_of(name),
             request.patience(settings, started, core.clock_now()),
         );
-        if !core.releases.is_empty() {
-            let admitted = async {
-                server.has_room().await;
-                // Earlier releases of this process may be on another connection. Do not overtake them.
-                core.releases_settled(&self.target).await;
+        if (!first || !core.releases.is_empty())
+            && let Err(error) = (core.patiently(name, MISSING_RELEASE, patience, self.admitted(&server))).await
+            && (!waits || core.clock_now() >= deadline)
+        {
+            // A request now could only be abandoned, and would add to the releases that have delayed it.
+            revoke.disarm();
+            return if waits {
+                Ok(None)
+            } else {
+                Err(error.into_error("acquiring", &self.target))
             };
-            if let Err(error) = core.patiently(name, MISSING_RELEASE, patience, admitted).await
-                && (!waits || core.clock_now() >= deadline)
-            {
-                // A request now could only be abandoned, and would add to the releases that have delayed it.
-                revoke.disarm();
-                return if waits {
-                    Ok(None)
-                } else {
-                    Err(error.into_error("acquiring", &self.target))
-                };
-            }
         }
         let outcome = match server.free_slot(RequestClass::Direct) {
             Some(_slot) => attempt.run(core, &server, Lane::Foreground, patience).await,
@@ -96,6 +90,19 @@ impl WaitQueue {
         }
         drop(end_direct);
         self.wait(&queued?, started, deadline).await
+    }
+
+    /// Waits until a direct attempt may be sent.
+    async fn admitted(self: &Arc<Self>, server: &ServerTraffic) {
+        server.has_room().await;
+        // Earlier releases of this process may be on another connection. Do not overtake them.
+        self.core.releases_settled(&self.target).await;
+        // A caller that locks again and again must not starve other processes.
+        while self.target.spec.has_one_hold()
+            && let Some(until) = self.update(|state| state.yields_until(self.core.clock_now()))
+        {
+            self.core.sleep_until(until).await;
+        }
     }
 
     /// Lets an attempt of a burst queue on the keeper's thread.

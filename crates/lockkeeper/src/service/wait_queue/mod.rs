@@ -117,17 +117,6 @@ impl WaitQueue {
             }
         }
         loop {
-            if request.budget == Budget::Try && self.target.spec.has_one_hold() {
-                let (patience, yielded) = (
-                    request.patience(&core.settings, started, now),
-                    self.yield_to_other_processes(),
-                );
-                let yielded = core
-                    .patiently(&self.target.name, MISSING_RELEASE, patience, yielded)
-                    .await;
-                yielded.map_err(|error| error.into_error("acquiring", &self.target))?;
-                now = core.now();
-            }
             // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(self.busy_error(time_left)),
@@ -173,18 +162,6 @@ impl WaitQueue {
         let guard = result?;
         guard.hold.is_picked_up.store(true, Ordering::Release);
         Ok(guard.loss().is_none().then_some(guard))
-    }
-
-    /// Delays a `try` call while this process yields the lock, so that a loop of tries cannot starve other processes.
-    async fn yield_to_other_processes(self: &Arc<Self>) {
-        let now = self.core.now();
-        if self.update_at(now, |state| state.is_held(now)) {
-            return;
-        }
-        self.core.releases_settled(&self.target).await;
-        while let Some(until) = self.update(|state| state.yields_until(self.core.clock_now())) {
-            self.core.sleep_until(until).await;
-        }
     }
 
     /// Fails if the keeper is closed or the deadline has passed. The error distinguishes contention from an outage.

@@ -133,13 +133,13 @@ impl QueueState {
         {
             // The dispatcher was just refused. Another request could only overtake the waiters.
             return Admission::Busy(refusal.expires.map(|expires| expires.since(now)));
-        } else if self.releasing > 0 && !is_try {
-            self.is_contended = true;
         } else if is_idle && self.first_direct.is_none() && self.yields_until(now).is_none() {
             self.first_direct = Some(now);
             return self.begin_direct(true);
         } else if is_try {
             return self.begin_direct(false);
+        } else {
+            self.is_contended |= self.releasing > 0 || self.first_direct.is_some();
         }
         // A running dispatcher has nothing to do for a caller behind another waiter or a local holder.
         if !self.dispatcher.is_running || (self.waiters.is_empty() && self.shared_hold().is_none()) {
@@ -229,11 +229,6 @@ impl QueueState {
     /// The hold on a mutex, which local callers use one after another.
     fn shared_hold(&self) -> Option<&Arc<Hold>> {
         self.holds.first().filter(|_| self.target.spec.has_one_hold())
-    }
-
-    /// Whether the shared hold exists and is not doubtful.
-    pub(super) fn is_held(&self, now: Moment) -> bool {
-        self.shared_hold().map(|hold| hold.state(now)) == Some(HoldState::Held)
     }
 
     /// The shared hold, if its deadline has passed but it is not yet marked as lost.
