@@ -1,12 +1,11 @@
 //! The lowest layer: names, owner ids, leases, time and tokens. It is independent of servers and locks.
 
-pub(crate) mod backoff;
 pub(crate) mod clock;
 pub(crate) mod kind;
 pub(crate) mod lease;
+pub(crate) mod limits;
 pub(crate) mod name;
 pub(crate) mod owner;
-pub(crate) mod pace;
 pub(crate) mod pattern;
 pub(crate) mod per_server;
 pub(crate) mod process;

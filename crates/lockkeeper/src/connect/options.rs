@@ -7,12 +7,10 @@ use std::time::Duration;
 use super::TlsSettings;
 use super::credentials::CredentialsSource;
 use super::url::{Login, UrlParameters, invalid};
+use crate::base::limits::RESPONSE_LIMIT;
 use crate::base::process::{Process, label};
 use crate::engine::StepError;
 use crate::error::Error;
-
-/// The longest time after sending in which a first request may still take effect. See also [`crate::base::pace`].
-const MAX_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 
 const DEFAULT_CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
@@ -41,8 +39,8 @@ impl ConnectOptions {
 
     /// Reads the common parameters, apart from those for TLS.
     pub(crate) fn new(login: Login, parameters: &UrlParameters, tls: Option<TlsSettings>) -> Result<Self, Error> {
-        let response_limit = parameters.time("response-limit")?.unwrap_or(MAX_RESPONSE_LIMIT);
-        if response_limit > MAX_RESPONSE_LIMIT {
+        let response_limit = parameters.time("response-limit")?.unwrap_or(RESPONSE_LIMIT);
+        if response_limit > RESPONSE_LIMIT {
             return Err(invalid("response-limit must be at most 2s"));
         }
         Ok(Self {

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use super::Target;
 use crate::base::kind::ObjectKind;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::name::Name;
 use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
-
-/// A server that is silent for this long counts as unavailable rather than slow.
-pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 
 /// Formats the message for a [`Cause::NoReply`].
 pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {

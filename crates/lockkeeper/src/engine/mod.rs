@@ -28,7 +28,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::error::Error;
 
-pub(crate) use failure::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, no_reply};
+pub(crate) use failure::{Cause, NoQuorum, StepError, no_reply};
 pub use inspection::{Holder, Inspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
@@ -218,6 +218,36 @@ pub(crate) enum Step {
     ForceRelease(ForceRelease),
     Operate(Operation),
     Inspect(Inspect),
+}
+
+impl Step {
+    /// The record that the repeats of the step share.
+    pub(crate) fn requests(&self) -> Option<&Arc<InFlightRequests>> {
+        match self {
+            Self::Acquire(Acquire { requests, .. }) | Self::Operate(Operation { requests, .. }) => Some(requests),
+            Self::Renew(holds) => holds.first().map(|hold| &hold.requests),
+            _ => None,
+        }
+    }
+
+    /// Whether a repeat would count twice if the server had forgotten the first request.
+    pub(crate) const fn must_be_recognised(&self) -> bool {
+        let Self::Operate(Operation { action, .. }) = self else {
+            return false;
+        };
+        action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
+    }
+
+    /// The lease into which the repeats of the step must fit. [`Duration::MAX`] if it has none.
+    pub(crate) fn lease(&self) -> Duration {
+        let lease = match self {
+            Self::Acquire(step) => Some(Duration::from_millis(step.lease)),
+            Self::Renew(holds) => holds.first().map(|hold| Duration::from_millis(hold.longest)),
+            Self::Operate(step) => step.action.lease(),
+            _ => None,
+        };
+        lease.unwrap_or(Duration::MAX)
+    }
 }
 
 /// A step whose type says what the engine replies.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{InFlightRequests, Target};
+use crate::base::limits::RETRY_WINDOW;
 use crate::base::owner::Owner;
 
 /// TTL of an operation's stored result in milliseconds. No duplicate request can arrive later than this.
-pub(crate) const IDEMPOTENCY_TTL: u64 = 60_000;
+pub(crate) const IDEMPOTENCY_TTL: u64 = 2 * RETRY_WINDOW.as_secs() * 1_000;
 
 /// Replaces the count in the reply to a waiter: the latch was opened.
 pub(crate) const LATCH_OPENED: i64 = 0;

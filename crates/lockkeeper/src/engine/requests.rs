@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
 use crate::base::clock::{AtomicMoment, Moment};
+use crate::base::limits::ReplyPace;
 use crate::base::lock;
-use crate::base::pace::ReplyPace;
 use crate::error::Effect;
 
 /// The requests that were sent under one owner id.

@@ -12,11 +12,13 @@ pub(crate) fn rounded(time: Duration) -> Duration {
     Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000).saturating_add(Duration::from_millis(1))
 }
 
-/// The end of a message that names the holders, if they are known.
-pub(super) fn holder_suffix(held_by: Option<&str>) -> String {
-    held_by
-        .map(|holders| format!(": held by {holders}"))
-        .unwrap_or_default()
+/// Why a call has timed out.
+pub(super) fn timeout_cause(was_busy: bool, held_by: Option<&str>) -> String {
+    match held_by {
+        _ if !was_busy => "the server was too slow".to_owned(),
+        Some(holders) => format!("held by {holders}"),
+        None => "it stayed busy".to_owned(),
+    }
 }
 
 /// A space and the name in quotes, if there is a name.
@@ -76,11 +78,12 @@ mod tests {
             let error = Error::TimedOut {
                 name: "job".to_owned(),
                 waited: Duration::from_nanos(nanos),
+                was_busy: true,
                 held_by: None,
             };
             assert_eq!(
                 error.to_string(),
-                format!("timed out after {expected} waiting for \"job\"")
+                format!("timed out after {expected} waiting for \"job\": it stayed busy")
             );
         }
     }

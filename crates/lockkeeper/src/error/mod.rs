@@ -10,7 +10,7 @@ mod tls;
 use std::time::Duration;
 
 pub(crate) use format::rounded;
-use format::{holder_suffix, kind_advice, object_of, quoted, with_article};
+use format::{kind_advice, object_of, quoted, timeout_cause, with_article};
 pub use input::InvalidInput;
 pub use loss::LossReason;
 pub use node::NodeOutcome;
@@ -47,19 +47,18 @@ pub enum Error {
 
     /// The call reached its time limit while waiting.
     ///
-    /// The lock was still held, there were too few permits, the latch was still closed, or the barrier still lacked
-    /// participants.
-    ///
-    /// This error is also returned if the server was busy with other calls, or silent too briefly to call it
-    /// unreachable. A waiter sends few requests, so it may also miss a freeze in the last few seconds. The error thus
-    /// describes the last known state. After a short wait, or behind a burst of callers, no state may be known at all.
-    #[error("timed out after {:?} waiting for \"{name}\"{}", rounded(*waited), holder_suffix(held_by.as_deref()))]
+    /// The error describes the last known state. A waiter sends few requests, so it may miss an outage that began in
+    /// its last seconds. The [guide](crate::guide::choosing#time-limits) has the rules.
+    #[error("timed out after {:?} waiting for \"{name}\": {}", rounded(*waited), timeout_cause(*was_busy, held_by.as_deref()))]
     #[non_exhaustive]
     TimedOut {
         /// The object's name, with control characters escaped.
         name: String,
         /// How long the call waited.
         waited: Duration,
+        /// Whether the object was the cause: the lock was held, there were too few permits, the latch was closed, or
+        /// the barrier lacked participants. If not, the server was too slow, and the object may have been free.
+        was_busy: bool,
         /// The holders within the last second of the wait, such as `orders on web-7 (pid 4211) for 31s`.
         ///
         /// `None` if they are [unknown](crate::guide::observing#who-holds-it), as after a wait of less than 100 ms.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use super::{Keeper, KeeperBuilder};
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
 use crate::error::Error;
 use crate::service::Core;
 
@@ -63,7 +63,7 @@ async fn connect_in_background(core: &Weak<Core>) {
         let core = core.upgrade()?;
         core.check_open().is_ok().then(|| Arc::clone(&core.engine))
     };
-    let (mut backoff, mut has_failed) = (Backoff::reconnecting(), false);
+    let (mut backoff, mut has_failed) = (Backoff::new(), false);
     while let Some(engine) = open_engine() {
         match engine.ready().await {
             Ok(()) if has_failed => return tracing::info!("connected after failed attempts"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, oneshot};
 
 use super::hold_handle::HoldHandle;
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
 use crate::base::lock;
 use crate::base::token::Token;
 use crate::error::{Error, LossReason};
@@ -274,7 +274,7 @@ impl Campaign {
     /// Returns when the keeper is closed.
     async fn keep_campaigning(&self, request: &Request) {
         let name = &self.queue.target.name;
-        let (mut pauses, mut logged) = (Backoff::new(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE), None);
+        let (mut pauses, mut logged) = (Backoff::between(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE), None);
         loop {
             match self.queue.acquire(request).await {
                 Ok(guard) => {

@@ -11,14 +11,13 @@ use super::mutex::MutexGuard;
 use super::options::{Options, QueueRef, hold_options};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
+use crate::base::limits::Patience;
 use crate::base::process::Process;
 use crate::base::token::Token;
-use crate::engine::{Busy, ELECTION, Inspect, Lane};
+use crate::engine::{Busy, ELECTION, Inspect, Lane, StepError};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::{Budget, Request};
-use crate::service::outage::Patience;
-use crate::service::retry::ask_until;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;
 
@@ -210,11 +209,12 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
     Box::pin(async move {
         let (core, target) = (&queue.core, &queue.target);
         core.check_open()?;
-        let patience = Patience::until(core.clock_now().plus(core.settings.unreachable_after));
+        let now = core.clock_now();
+        let patience = Patience::until(now.plus(core.settings.unreachable_after), now);
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
             biased;
-            answer = ask_until(core, Lane::Foreground, &target.name, patience, inspect) => answer,
+            answer = core.ask_until(Lane::Foreground, &target.name, patience, StepError::is_transient, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;

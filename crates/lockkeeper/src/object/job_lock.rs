@@ -8,11 +8,13 @@ use futures_util::future::BoxFuture;
 use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
+use crate::base::limits::{Backoff, NO_REPLY_AFTER, Patience};
 use crate::engine::{Layout, job_lock_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::service::attempt::{Budget, Request};
 use crate::service::hold::Unlocked;
-use crate::service::wait_queue::GuardInner;
+use crate::service::wait_queue::{GuardInner, WaitQueue};
 
 /// The upper limit of [`JobLock::at_least`].
 const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
@@ -180,13 +182,9 @@ impl JobLock {
     /// [`Unlocked::Cooldown`]. [`abandon`](JobGuard::abandon) ends the run without one.
     ///
     /// # Retries
-    /// A short outage should not cost the job its period, so the call repeats itself after each
-    /// [retryable](Error::is_retryable) error. It stops after
-    /// [`unreachable_after`](crate::KeeperBuilder::unreachable_after), ten seconds by default, or after the period if
-    /// that is shorter. The first request always gets the usual time for its reply.
-    ///
-    /// A request whose reply was lost may have been granted. The call revokes it before it believes a refusal, so
-    /// skipping can take a few seconds after an outage.
+    /// A short outage should not cost the job its period, so the call repeats its request after a transient error. It
+    /// stops after [`unreachable_after`](crate::KeeperBuilder::unreachable_after), ten seconds by default, or after the
+    /// period if that is shorter. The call always gets the usual time for one reply.
     ///
     /// # Errors
     /// - [`Error::Unreachable`] if the server does not reply. This says nothing about other runs.
@@ -206,12 +204,12 @@ impl JobLock {
             if self.options.period > MAX_COOLDOWN {
                 return Err(too_long(self.options.period, MAX_COOLDOWN));
             }
-            let acquired = if self.options.wait.is_some() {
-                let request = self.options.waiting()?;
-                self.queue.get()?.acquire(&request).await
+            let queue = self.queue.get()?;
+            let acquired = if self.options.wait.is_some() || self.options.period.is_zero() {
+                let budget = Budget::of_wait(Some(self.options.wait.unwrap_or_default()));
+                queue.acquire(&self.options.request(budget)?).await
             } else {
-                let request = self.options.trying()?;
-                self.queue.get()?.start_job(&request).await
+                try_through_outage(queue, &self.options.trying()?).await
             };
             match acquired {
                 Ok(inner) => {
@@ -220,9 +218,35 @@ impl JobLock {
                     (inner.core().check_open()).inspect_err(|_| inner.hold.keep_period(false))?;
                     Ok(JobRun::Started(JobGuard(inner)))
                 }
+                // A slow server says nothing about other runs.
+                Err(error @ Error::TimedOut { was_busy: false, .. }) => Err(error),
                 Err(error) if error.is_contention() => Ok(JobRun::Skipped),
                 Err(error) => Err(error),
             }
         })
+    }
+}
+
+/// A try that outlasts a short outage, because no machine comes back before the job's next period.
+async fn try_through_outage(queue: &Arc<WaitQueue>, request: &Request) -> Result<Arc<GuardInner>, Error> {
+    let (core, settings) = (&queue.core, &queue.core.settings);
+    let started = core.now();
+    let end = started.plus(
+        settings
+            .unreachable_after
+            .min(request.spec.period)
+            .max(settings.response_limit),
+    );
+    let mut backoff = Backoff::new();
+    loop {
+        let result = queue.acquire_with(request, Patience::until(end, core.now())).await;
+        // A refusal without an end may come from the entry of a machine that this one's slow attempt has just refused.
+        let was_slow = core.now().since(started) > NO_REPLY_AFTER;
+        let is_doubtful = was_slow && matches!(result, Err(Error::Busy { time_left: None, .. }));
+        let again = core.now().plus(backoff.next());
+        if again >= end || !(is_doubtful || matches!(result, Err(Error::Unconfirmed { .. }))) {
+            return result;
+        }
+        core.sleep_until(again).await;
     }
 }

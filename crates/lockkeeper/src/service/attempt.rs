@@ -4,19 +4,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::outage::{FailureStreak, Patience};
-use super::retry::ask_until;
-use super::traffic::{RequestClass, ServerTraffic};
+use super::retry::FailureStreak;
+use super::traffic::RequestClass;
 use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::{Lease, Terms, whole_milliseconds};
+use crate::base::limits::{Patience, RETRY_WINDOW};
 use crate::base::lock;
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, Cooldown, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice,
-    SessionProof, Starving, StepError, Target, Waiting,
+    Acquire, Acquired, Busy, Cause, Cooldown, Lane, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice, SessionProof,
+    Starving, StepError, Target, Waiting,
 };
+use crate::error::Effect;
 
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
 const FIRST_RENEWAL_ALLOWANCE: Duration = Duration::from_millis(100);
@@ -76,39 +77,6 @@ impl Request {
         self.spec.permits = permits;
         self
     }
-
-    /// When a call that began at `started` times out; [`Moment::MAX`] without a limit.
-    pub(super) fn deadline(&self, settings: &Settings, started: Moment) -> Moment {
-        match self.budget {
-            Budget::Try => started.plus(settings.response_limit),
-            Budget::Within(limit) => started.plus(limit),
-            Budget::Unlimited => Moment::MAX,
-        }
-    }
-
-    /// How long one attempt is retried. The lease counts from its first request, so a later grant is of little use.
-    pub(super) fn attempt_window(&self, settings: &Settings) -> Duration {
-        (self.spec.terms.trusted() / 4)
-            .max(settings.response_limit)
-            .min(settings.unreachable_after)
-    }
-
-    /// The patience of a direct attempt that begins `now`, for a call that began at `started`.
-    pub(super) fn patience(&self, settings: &Settings, started: Moment, now: Moment) -> Patience {
-        let window = self.attempt_window(settings);
-        match self.budget {
-            Budget::Try => {
-                let mut patience = Patience::for_silence(window.min(settings.response_limit), started);
-                // After its period, a job would run a second time.
-                if !self.spec.period.is_zero() {
-                    patience.last_retry = started.plus(self.spec.period);
-                    patience = patience.at_most(started.plus(self.spec.period.max(patience.span)));
-                }
-                patience
-            }
-            _ => Patience::for_silence(window, now).at_most(self.deadline(settings, started)),
-        }
-    }
 }
 
 /// An attempt to acquire an object. All its retries use one owner id.
@@ -116,8 +84,8 @@ impl Request {
 pub(super) struct Attempt {
     pub(super) step: Acquire,
     pub(super) spec: HoldSpec,
-    /// Whether no other attempt follows if this one fails.
-    is_try: bool,
+    /// Whether the dispatcher makes another attempt if this one fails.
+    has_successor: bool,
     /// When the caller began to wait, if it asks for a queue entry.
     waits_since: Option<Moment>,
     /// Renewed for each use, because an attempt with a queue entry is reused.
@@ -180,7 +148,7 @@ impl Attempt {
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };
         Self {
-            is_try: request.budget == Budget::Try,
+            has_successor: request.budget != Budget::Try,
             ..Self::of_step(step, spec, handoff_time)
         }
     }
@@ -189,7 +157,7 @@ impl Attempt {
         Self {
             step,
             spec,
-            is_try: false,
+            has_successor: false,
             waits_since: None,
             starving: Mutex::new(None),
             handoff_time,
@@ -245,37 +213,27 @@ impl Attempt {
         self: &Arc<Self>,
         core: &Core,
         class: RequestClass,
-        patience: Patience,
+        mut patience: Patience,
     ) -> AttemptOutcome {
         let name = &self.step.target.name;
         let server = core.server_of(name);
-        let error = match core.turn(&server, name, class, patience).await {
-            Ok(_slot) => return self.run(core, &server, Lane::Background, patience).await,
-            Err(error) => error,
-        };
-        let answered = core.last_answer(&server);
-        let since = patience.after_answer(answered).since;
-        AttemptOutcome::Failed(FailureStreak::of(error, since, answered))
+        match core.turn(&server, name, class, &mut patience).await {
+            Ok(_slot) => self.run(core, Lane::Background, patience).await,
+            Err(failures) => AttemptOutcome::Failed(failures),
+        }
     }
 
-    /// Sends the request, and retries transient failures. The `patience` may have begun while the attempt was queued.
-    pub(super) async fn run(
-        self: &Arc<Self>,
-        core: &Core,
-        server: &ServerTraffic,
-        lane: Lane,
-        patience: Patience,
-    ) -> AttemptOutcome {
-        let (target, now) = (&self.step.target, core.clock_now());
-        let patience = patience.after_answer(core.last_answer(server));
-        // A waiter makes a new attempt. A try has only this one, and repeats it while the server answers others.
-        let last_retry = if self.is_try {
-            now.plus(core.settings.unreachable_after)
-        } else {
-            patience.end()
-        };
-        // A grant is useless once its lease has expired, but a refusal is not.
-        let patience = patience.at_most(last_retry.min(now.plus(self.spec.terms.trusted().max(NO_REPLY_AFTER))));
+    /// Sends the request, and repeats it after transient failures.
+    pub(super) async fn run(self: &Arc<Self>, core: &Core, lane: Lane, patience: Patience) -> AttemptOutcome {
+        let (target, settings) = (&self.step.target, &core.settings);
+        let mut window = settings.unreachable_after.min(RETRY_WINDOW);
+        let mut is_retried: fn(&StepError) -> bool = StepError::is_transient;
+        if self.has_successor {
+            // The lease counts from the first request, so a much later grant is worth less than a new attempt.
+            window = window.min((self.spec.terms.trusted() / 4).max(settings.response_limit));
+            is_retried = may_find_own_grant;
+        }
+        let patience = patience.at_most(core.clock_now().plus(window));
         let step = || {
             let mut step = self.step.clone();
             step.starving = *lock(&self.starving);
@@ -286,7 +244,7 @@ impl Attempt {
         };
         // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
         self.replied_at.store(0, Ordering::Release);
-        let answer = match ask_until(core, lane, &target.name, patience, step).await {
+        let answer = match core.ask_until(lane, &target.name, patience, is_retried, step).await {
             Ok(answer) => answer,
             Err(mut failures) => {
                 // The wait before the first request was silent too.
@@ -392,6 +350,11 @@ impl Attempt {
     }
 }
 
+/// Whether a waiter repeats its request with the same owner id. Other errors go to the queue, for all its waiters.
+fn may_find_own_grant(error: &StepError) -> bool {
+    error.is_transient() && error.effect == Effect::Possible && !matches!(error.cause, Cause::Refused(..))
+}
+
 #[cfg(all(test, repository))]
 mod tests {
     use super::*;
@@ -417,7 +380,7 @@ mod tests {
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
         let request = Options::default().waiting().unwrap();
         let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
-        let patience = Patience::until(Moment::MAX);
+        let patience = Patience::until(Moment::MAX, core.now());
         holder.run_in_turn(&core, RequestClass::Waiter, patience).await;
         waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
         let refused_at = waiter.replied_at().unwrap();

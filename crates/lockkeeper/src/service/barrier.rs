@@ -1,25 +1,23 @@
 //! The client side of a barrier: a participant, and the heartbeat task that keeps it registered.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{SetOnce, watch};
 
 use super::Core;
+use super::attempt::Budget;
 use super::flush::Unflushed;
-use super::operation::{RETRY_WINDOW, operate_until};
-use super::outage::Patience;
+use super::operation::operate_until;
+use super::retry::FailureStreak;
 use super::traffic::RequestClass;
 use super::wait_queue::WaitQueue;
 use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
+use crate::base::limits::{NO_REPLY_AFTER, Patience};
 use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError};
 use crate::error::{Error, InvalidInput};
-
-/// How long a timed-out caller waits to learn whether its round opened at the last moment.
-const LEAVE_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A caller's handle on its participation in one round. Dropping it leaves the barrier.
 pub(crate) struct BarrierParticipant {
@@ -98,20 +96,16 @@ impl BarrierParticipant {
             Some(Ended(result)) => return result.map(BarrierEvent::Opened),
             _ => self.leave(),
         }
+        // The round may have opened at the last moment.
         let left = self.reaches(|now| matches!(now, Left | Ended(_)));
-        let progress = core.timeout_at(core.clock_now().plus(LEAVE_REPLY_TIMEOUT), left).await;
-        let (name, waited) = (target.name.to_string(), core.clock_now().since(self.started));
+        let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
-            Some(_) => Err(Error::TimedOut {
-                name,
-                waited,
-                held_by: None,
-            }),
-            None => Err(
-                StepError::possible(Cause::no_reply("answer", &core.settings.servers, waited))
-                    .into_error("waiting", target),
-            ),
+            Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, true)),
+            None => {
+                let cause = Cause::no_reply("answer", &core.settings.servers, core.clock_now().since(self.started));
+                Err(StepError::possible(cause).into_error("waiting", target))
+            }
         }
     }
 
@@ -229,19 +223,17 @@ impl BarrierHeartbeat {
     }
 
     /// Sends an operation until the server answers it.
-    ///
-    /// An arrival that may have run is retried only while its seat is stored. Later it would count in a second round.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        let mut patience = if self.has_limit {
-            Patience::until(Moment::MAX)
+        // A caller with a time limit leaves by itself.
+        let budget = if self.has_limit {
+            Budget::Within(Duration::MAX)
         } else {
-            Patience::for_silence(core.settings.unreachable_after, core.clock_now())
+            Budget::Unlimited
         };
-        if let Action::Barrier(BarrierAction::Arrive { lease, .. }) = operation.action {
-            patience.repeat_window = Duration::from_millis(lease) + RETRY_WINDOW;
-        }
-        let answer = operate_until(core, Lane::Background, operation.clone(), patience).await?;
+        let patience = core.settings.patience(budget, core.clock_now());
+        let answer = operate_until(core, Lane::Background, operation.clone(), patience).await;
+        let answer = answer.map_err(|failures| failures.error_at(core.clock_now()))?;
         Ok(answer.reply.participant_state())
     }
 
@@ -256,9 +248,9 @@ impl BarrierHeartbeat {
             Action::Barrier(BarrierAction::Leave { lease }),
             &self.arrival.idempotency_key,
         );
-        let patience = Patience::until(core.latest_expiry(lease));
+        let patience = Patience::until(core.latest_expiry(lease), core.clock_now());
         let server = core.server_of(&target.name);
-        let _slot = server.slot(RequestClass::HoldCleanUp, pending()).await;
+        let _slot = server.slot(RequestClass::Release).await;
         match operate_until(core, Lane::Background, leave.clone(), patience).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
@@ -267,8 +259,8 @@ impl BarrierHeartbeat {
                 _ => RoundProgress::Left,
             }),
             // The lease has expired by now.
-            Err(error) if error.is_transient() => None,
-            Err(error) => {
+            Err(FailureStreak { error, .. }) if error.is_transient() => None,
+            Err(FailureStreak { error, .. }) => {
                 tracing::warn!(name = %target.name, ?error, "cannot leave the barrier before the lease expires");
                 None
             }

@@ -8,10 +8,9 @@ use tokio::sync::Notify;
 
 use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
-use super::operation::RETRY_WINDOW;
 use crate::base::clock::{AtomicMoment, Moment};
+use crate::base::limits::{RETRY_WINDOW, ReplyPace};
 use crate::base::owner::Owner;
-use crate::base::pace::ReplyPace;
 use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
 

@@ -28,7 +28,6 @@ pub(super) struct InFlightReleases {
 #[derive(Debug)]
 struct ReleaseEvents {
     overdue: Moment,
-    awaited: SetOnce<()>,
     ended: SetOnce<()>,
 }
 
@@ -40,7 +39,6 @@ impl InFlightReleases {
         let serial = self.next_serial.fetch_add(1, Ordering::AcqRel);
         let events = Arc::new(ReleaseEvents {
             overdue,
-            awaited: SetOnce::new(),
             ended: SetOnce::new(),
         });
         lock(&self.releases).insert((target.name.clone(), serial), Arc::clone(&events));
@@ -70,7 +68,6 @@ impl Core {
         let mut before = self.releases.next_serial.load(Ordering::Acquire);
         // The latest usually ends last. So a caller keeps no list, and is woken seldom.
         while let Some((serial, release)) = self.releases.latest(&target.name, before) {
-            let _ = release.awaited.set(());
             self.timeout_at(release.overdue, release.ended.wait()).await;
             before = serial;
         }
@@ -83,13 +80,6 @@ pub(super) struct PendingRelease {
     target: Arc<Target>,
     serial: u64,
     events: Arc<ReleaseEvents>,
-}
-
-impl PendingRelease {
-    /// Waits until a caller waits for this release.
-    pub(super) async fn awaited(&self) {
-        self.events.awaited.wait().await;
-    }
 }
 
 impl Drop for PendingRelease {

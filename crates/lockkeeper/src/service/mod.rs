@@ -13,7 +13,6 @@ mod holder_lookup;
 pub(crate) mod in_flight;
 pub(crate) mod meters;
 pub(crate) mod operation;
-pub(crate) mod outage;
 pub(crate) mod parking;
 mod processes;
 pub(crate) mod renewal;
@@ -32,6 +31,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
 
+use self::attempt::Budget;
 use self::executor::Executor;
 use self::flush::Flush;
 use self::holder_lookup::HolderLookup;
@@ -44,10 +44,10 @@ use self::sets::Searches;
 use self::traffic::TrafficTable;
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment};
+use crate::base::limits::{Patience, RESPONSE_LIMIT, UNREACHABLE_AFTER, limit_after};
 use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
-use crate::base::pace::limit_after;
 use crate::base::process::ProcessId;
 use crate::engine::{Engine, Layout, Target};
 use crate::error::Error;
@@ -149,6 +149,17 @@ pub(crate) struct Settings {
     pub(crate) expiry_delay_ms: u64,
 }
 
+impl Settings {
+    /// The patience of a call that began at `started`.
+    pub(crate) fn patience(&self, budget: Budget, started: Moment) -> Patience {
+        match budget {
+            Budget::Try => Patience::for_silence(self.response_limit.min(self.unreachable_after), started),
+            Budget::Within(limit) => Patience::until(started.plus(limit), started),
+            Budget::Unlimited => Patience::for_silence(self.unreachable_after, started),
+        }
+    }
+}
+
 /// How often and how long a process may hand a lock off locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffBudget {
@@ -182,8 +193,8 @@ impl Default for Settings {
             prefix: Prefix::default(),
             layout: Layout::default(),
             servers: "the embedded engine".to_owned(),
-            response_limit: Duration::from_secs(2),
-            unreachable_after: Duration::from_secs(10),
+            response_limit: RESPONSE_LIMIT,
+            unreachable_after: UNREACHABLE_AFTER,
             flush_limit: Duration::from_secs(1),
             handoff: HandoffBudget::default(),
             pickup_timeout: Duration::from_secs(1),

@@ -11,11 +11,12 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Core, lock};
 use crate::base::clock::Moment;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::owner::process_of;
 use crate::base::process::{Process, ProcessId};
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
-use crate::engine::{Holder, NO_REPLY_AFTER, ProcessList, ProcessRecord, ProcessRequest};
+use crate::engine::{Holder, ProcessList, ProcessRecord, ProcessRequest};
 
 /// How often the record is written again. That also restores it after a data loss.
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);

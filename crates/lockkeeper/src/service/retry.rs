@@ -1,145 +1,206 @@
-//! The retry loop for steps.
+//! Applies the [policy of time limits](crate::base::limits): repeats a step, and decides why a call has failed.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
-use super::outage::{FailureStreak, Patience};
-use crate::base::backoff::Backoff;
-use crate::base::lease::DEFAULT_LEASE;
+use crate::base::clock::Moment;
+use crate::base::limits::{Backoff, NO_REPLY_AFTER, Patience, RETRY_WINDOW, ReplyPace};
 use crate::base::name::Name;
-use crate::base::pace::{LIMITS_PER_LEASE, ReplyPace};
-use crate::engine::{Acquire, Answer, Cause, Lane, Operation, Step, TypedStep};
-use crate::error::{Effect, Refusal};
+use crate::engine::{Answer, Cause, Lane, Step, StepError, Target, TypedStep};
+use crate::error::{Effect, Error};
 
-/// How often a request that arrived too late is retried without a pause. The first retry usually succeeds.
-const MAX_LATE_RETRIES: u32 = 3;
+/// The consecutive failed requests of one call, or of one wait queue.
+#[derive(Clone, Debug)]
+pub(crate) struct FailureStreak {
+    /// When the first of them was sent.
+    pub(super) sent: Moment,
+    /// The last answer to others during a silence of the streak. The server was then only slow.
+    answered: Moment,
+    /// The latest error that explains the failure.
+    pub(crate) error: StepError,
+}
 
-/// A request is *overtaken* if it times out while the server answers others. After this many, a step that is not for a
-/// hold gets the longest time limits, because the server may always need longer for it.
-const OVERTAKEN_BEFORE_LONG_LIMITS: u32 = 2;
+impl FailureStreak {
+    /// One request that was sent at `sent`, to a server whose last answer to any request came at `answered`.
+    pub(super) fn of(error: StepError, sent: Moment, answered: Moment) -> Self {
+        let answered = error.silence().map_or(Moment::ZERO, |_| answered);
+        Self { sent, answered, error }
+    }
 
-/// After this many, such a step fails unless it has a deadline. Otherwise its caller could wait for ever.
-const MAX_OVERTAKEN: u32 = 12;
+    /// Joins these requests to the `earlier` ones.
+    pub(super) fn after(self, earlier: Option<Self>) -> Self {
+        let Some(mut streak) = earlier else { return self };
+        streak.answered = streak.answered.max(self.answered);
+        streak.error.follow_with(self.error);
+        streak
+    }
 
-/// A request that is still pending this long after its time limit shows that the client was paused.
-const PAUSED_AFTER: Duration = Duration::from_secs(1);
+    /// Since when the server has been unavailable.
+    pub(super) fn since(&self) -> Moment {
+        self.answered.max(self.sent)
+    }
 
-const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(5);
-const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-/// Performs a step, and retries transient failures for as long as the `patience` lasts.
-///
-/// `step` builds each request. At least one request is sent.
-pub(crate) async fn ask_until<S: TypedStep>(
-    core: &Core,
-    lane: Lane,
-    name: &Name,
-    mut patience: Patience,
-    step: impl Fn() -> S,
-) -> Result<Answer<S::Reply>, FailureStreak> {
-    let mut backoff = None;
-    let (mut late_retries, mut overtaken) = (0, 0);
-    let mut failures = None::<FailureStreak>;
-    let own_pace = ReplyPace::new();
-    let started = core.clock_now();
-    let (mut sent, mut may_have_run) = (started, false);
-    let can_starve = patience.depends_on_silence();
-    loop {
-        let waited = sent.since(started);
-        let left = patience.end().since(sent).max(Duration::from_millis(1));
-        let step = step().into();
-        let is_acquire = matches!(step, Step::Acquire(_));
-        let (requests, lease) = match &step {
-            Step::Acquire(step) => (Some(Arc::clone(&step.requests)), Duration::from_millis(step.lease)),
-            Step::Renew(steps) if steps.len() == 1 => (
-                Some(Arc::clone(&steps[0].requests)),
-                Duration::from_millis(steps[0].longest),
-            ),
-            Step::Operate(step) => (None, pacing_lease(step.action.lease(), waited, overtaken)),
-            _ => (None, pacing_lease(None, waited, overtaken)),
-        };
-        let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
-        let limit = left.min(pace.limit(core.settings.response_limit, lease));
-        let overdue = sent.plus(limit).plus(PAUSED_AFTER);
-        if let Step::Acquire(Acquire { requests, .. }) | Step::Operate(Operation { requests, .. }) = &step {
-            requests.send_by.set(overdue);
+    /// The error for a caller that gives up `now`. A timeout covers the whole streak instead of its last request.
+    pub(super) fn error_at(&self, now: Moment) -> StepError {
+        let mut error = self.error.clone();
+        if let Cause::NoReply(_, silence) = &mut error.cause {
+            *silence = now.since(self.since()).max(*silence);
         }
-        let result = core.send::<S>(lane, name, step, limit).await;
-        pace.note(core.clock_now().since(sent));
-        let mut error = match result {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        may_have_run |= error.effect == Effect::Possible;
-        if may_have_run {
-            error.effect = Effect::Possible;
-            patience = patience.at_most(sent.plus(patience.repeat_window));
-        }
-        let (now, mut answered) = (core.clock_now(), core.last_answer(&core.server_of(name)));
-        // A paused client has missed the time limit by its own fault, so the server's silence starts anew.
-        if now > overdue {
-            answered = now;
-            if error.cause == Cause::Late {
-                error.cause = Cause::no_reply("answer", &core.settings.servers, limit);
-            }
-        }
-        if error.silence().is_some() {
-            patience = patience.after_answer(answered);
-            overtaken += u32::from(requests.is_none() && answered > sent);
-        }
-        let until = patience.end();
-        let again = match error.cause {
-            // An earlier error says more. Waiters make a new attempt, with a new owner id.
-            Cause::Revoked => return Err(failures.unwrap_or(FailureStreak::of(error, sent, answered))),
-            Cause::Late if late_retries < MAX_LATE_RETRIES && now < patience.deadline => {
-                late_retries += 1;
-                sent = now;
-                continue;
-            }
-            // A returning replica needs a second or two. Waiters make a new attempt later; other callers fail now.
-            Cause::Refused(Refusal::Durability, _) if is_acquire => until,
-            _ => now.plus(
-                backoff
-                    .get_or_insert_with(|| Backoff::new(FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE))
-                    .next(),
-            ),
-        };
-        let is_starved = overtaken >= MAX_OVERTAKEN && can_starve;
-        // If the retry would come too late, fail now instead of sleeping first.
-        let is_last = !error.is_transient() || again >= until.min(patience.last_retry) || is_starved;
-        // A server that refuses may be slow at that. Only a request that had its whole time shows that it fell silent.
-        let was_cut_short = is_last && error.silence().is_some() && limit < core.settings.response_limit;
-        if was_cut_short && let Some(cause @ Cause::Refused(refusal, _)) = failures.as_ref().map(|streak| &streak.error.cause)
-            // A server that has answered another request is ready again.
-            && (*refusal != Refusal::NotReady || answered <= sent)
-        {
-            error.cause = cause.clone();
-        }
-        let streak = FailureStreak::of(error, sent, answered).after(failures.take());
-        if is_last {
-            return Err(streak);
-        }
-        tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
-        core.sleep_until(again).await;
-        // The caller may have been paused for so long that the server would not recognise a retry.
-        sent = core.clock_now();
-        if sent >= patience.deadline {
-            return Err(streak);
-        }
-        failures = Some(streak);
+        error
     }
 }
 
-/// The lease that bounds the time limits of a step that is not for a hold.
-fn pacing_lease(own: Option<Duration>, waited: Duration, overtaken: u32) -> Duration {
-    match own {
-        _ if overtaken < OVERTAKEN_BEFORE_LONG_LIMITS => own.unwrap_or(DEFAULT_LEASE),
-        Some(lease) if waited < lease => {
-            // A participant's heartbeat begins after a third of its lease. One request may use half of what is left.
-            let longest_limit = (lease * 2 / 3).saturating_sub(waited) / 2;
-            lease.max(longest_limit * LIMITS_PER_LEASE)
+impl Core {
+    /// Performs a step, and repeats it after each error that `is_retried` accepts, while the `patience` lasts.
+    ///
+    /// `step` builds each request. At least one request is sent.
+    pub(crate) async fn ask_until<S: TypedStep>(
+        &self,
+        lane: Lane,
+        name: &Name,
+        mut patience: Patience,
+        is_retried: fn(&StepError) -> bool,
+        step: impl Fn() -> S,
+    ) -> Result<Answer<S::Reply>, FailureStreak> {
+        let mut backoff = Backoff::new();
+        let mut failures = None::<FailureStreak>;
+        let own_pace = ReplyPace::new();
+        let mut sent = self.clock_now();
+        loop {
+            let step: Step = step().into();
+            let must_be_recognised = step.must_be_recognised();
+            let requests = step.requests().map(Arc::clone);
+            let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
+            let left = patience.end().since(sent).max(Duration::from_millis(1));
+            let limit = left.min(pace.limit(self.settings.response_limit, step.lease()));
+            if let Some(requests) = &requests {
+                requests.send_by.set(sent.plus(limit.max(NO_REPLY_AFTER)));
+            }
+            let result = self.send::<S>(lane, name, step, limit).await;
+            let now = self.clock_now();
+            pace.note(now.since(sent));
+            let error = match result {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            let is_revoked = error.cause == Cause::Revoked;
+            let streak = self.add_failure(name, failures, error, sent, limit);
+            patience.note_answer(streak.answered);
+            if must_be_recognised && streak.error.effect == Effect::Possible {
+                // A later repeat could arrive when the server has forgotten this request.
+                patience = patience.at_most(sent.plus(RETRY_WINDOW));
+            } else if patience.deadline == Moment::MAX && streak.answered > sent {
+                // The server may answer every request in time but this one.
+                patience = patience.at_most(now.plus(RETRY_WINDOW));
+            }
+            // The owner id of a revoked attempt cannot be sent again.
+            if is_revoked || !is_retried(&streak.error) {
+                return Err(streak);
+            }
+            tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
+            self.sleep_until(now.plus(backoff.next()).min(patience.end())).await;
+            sent = self.clock_now();
+            if sent >= patience.end() {
+                return Err(streak);
+            }
+            failures = Some(streak);
         }
-        _ => Duration::MAX,
+    }
+
+    /// Adds the error of a request that was sent at `sent` with this `limit` to the `earlier` ones.
+    fn add_failure(
+        &self,
+        name: &Name,
+        earlier: Option<FailureStreak>,
+        error: StepError,
+        sent: Moment,
+        limit: Duration,
+    ) -> FailureStreak {
+        let was_cut_short = error.silence().is_some() && limit < self.settings.response_limit;
+        // Neither of these errors says as much about the server as the one before.
+        let kept = earlier.as_ref().map(|earlier| earlier.error.cause.clone());
+        let kept =
+            kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
+        let mut streak = FailureStreak::of(error, sent, self.last_answer(name)).after(earlier);
+        streak.error.cause = kept.unwrap_or(streak.error.cause);
+        // A request that ends this late shows that the process was paused, which is no silence of the server.
+        let now = self.clock_now();
+        if now.since(sent) > limit + NO_REPLY_AFTER {
+            streak.answered = now;
+        }
+        streak
+    }
+
+    /// Performs a step once, and records that the server has answered.
+    pub(super) async fn send<S: TypedStep>(
+        &self,
+        lane: Lane,
+        name: &Name,
+        step: Step,
+        limit: Duration,
+    ) -> Result<Answer<S::Reply>, StepError> {
+        // The error of a single renewal is inside the reply.
+        let answer = self.engine.perform(lane, step, limit).await?.of::<S>()?;
+        self.server_of(name).note_answer(self.clock_now());
+        Ok(answer)
+    }
+
+    /// Waits for `work`, which depends on other requests to the server of `name`. Their answers extend the `patience`.
+    ///
+    /// # Errors
+    /// At the end of the patience, that the server did not send the `missing` reply.
+    pub(super) async fn patiently<T>(
+        &self,
+        name: &Name,
+        missing: &str,
+        patience: &mut Patience,
+        work: impl Future<Output = T>,
+    ) -> Result<T, FailureStreak> {
+        let (mut work, since) = (pin!(work), patience.since);
+        loop {
+            let output = self.timeout_at(patience.end(), &mut work).await;
+            patience.note_answer(self.last_answer(name));
+            // Requests that time out also let the work end. One more request could then only be abandoned.
+            let now = self.clock_now();
+            if now >= patience.end() {
+                let cause = Cause::no_reply(missing, &self.settings.servers, now.since(patience.since));
+                return Err(FailureStreak::of(StepError::none(cause), since, patience.since));
+            } else if let Some(output) = output {
+                return Ok(output);
+            }
+        }
+    }
+
+    /// The error of a call that began at `started`, and has reached its deadline.
+    ///
+    /// `trouble` describes its requests that have failed or are unanswered.
+    pub(super) fn deadline_error(
+        &self,
+        target: &Target,
+        doing: &'static str,
+        started: Moment,
+        trouble: Option<FailureStreak>,
+        was_busy: bool,
+    ) -> Error {
+        let (now, answered) = (self.clock_now(), self.last_answer(&target.name));
+        // A waiter sends few requests, and one slow reply says little about a server that has answered during the call.
+        let mut long_silence = self.settings.response_limit;
+        if answered <= started {
+            long_silence = long_silence.min(NO_REPLY_AFTER);
+        }
+        let is_outage = |trouble: &FailureStreak| {
+            trouble.error.silence().is_none() || now.since(trouble.since().max(answered)) >= long_silence
+        };
+        match trouble.filter(is_outage) {
+            Some(trouble) => trouble.error_at(now).into_error(doing, target),
+            None => Error::TimedOut {
+                name: target.name.to_string(),
+                waited: now.since(started),
+                was_busy,
+                held_by: self.last_seen_holder(target),
+            },
+        }
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
+use super::attempt::Budget;
 use super::operation::operate_in_turn;
-use super::outage::Patience;
 use super::waiting::{confirmation, recheck_after};
 use crate::base::clock::Moment;
 use crate::engine::{Action, Answer, Busy, Operation, Outcome, Subscription, Target, Topic};
@@ -19,6 +19,7 @@ use crate::error::Error;
 pub(crate) struct Watch {
     core: Arc<Core>,
     target: Arc<Target>,
+    budget: Budget,
     started: Moment,
     deadline: Moment,
     subscription: Option<Subscription>,
@@ -39,6 +40,7 @@ impl Watch {
         Self {
             core: Arc::clone(core),
             target: Arc::clone(target),
+            budget: Budget::of_wait(limit),
             started,
             deadline: limit.map_or(Moment::MAX, |limit| started.plus(limit)),
             subscription: None,
@@ -86,26 +88,27 @@ impl Watch {
     pub(crate) async fn query(&self, action: Action) -> Result<Answer<Outcome>, Error> {
         let (core, sent) = (&self.core, self.core.clock_now());
         core.check(&self.target)?;
-        // A caller with a limit of zero still waits for one reply.
-        let is_try = self.deadline <= self.started;
-        let patience = if is_try {
-            Patience::until(sent.plus(core.settings.response_limit))
+        let since = if let Budget::Within(_) = self.budget {
+            self.started
         } else {
-            Patience::for_silence(core.settings.unreachable_after, sent).at_most(self.deadline)
+            sent
         };
+        let patience = core.settings.patience(self.budget, since);
         let query = Operation::new(&self.target, action, &core.owners.next());
         let result = tokio::select! {
             biased;
             result = operate_in_turn(core, query, patience) => result,
             () = core.closes() => return Err(Error::Closed),
         };
-        result.map_err(|error| {
-            let name = &self.target.name;
-            let end = patience.after_answer(core.last_answer(&core.server_of(name))).end();
-            match core.outage(name, Some(&error), self.started) {
-                None if end == self.deadline && end < Moment::MAX => self.timed_out(),
-                outage => outage.unwrap_or(error).into_error("waiting", &self.target),
-            }
+        result.map_err(|failures| match self.budget {
+            Budget::Within(_) => core.deadline_error(
+                &self.target,
+                "waiting",
+                self.started,
+                Some(failures),
+                self.subscription.is_some(),
+            ),
+            Budget::Try | Budget::Unlimited => failures.error_at(core.clock_now()).into_error("waiting", &self.target),
         })
     }
 
@@ -143,16 +146,10 @@ impl Watch {
 
     fn check_time(&self) -> Result<(), Error> {
         if self.core.clock_now() >= self.deadline {
-            return Err(self.timed_out());
+            return Err(self
+                .core
+                .deadline_error(&self.target, "waiting", self.started, None, true));
         }
         Ok(())
-    }
-
-    fn timed_out(&self) -> Error {
-        Error::TimedOut {
-            name: self.target.name.to_string(),
-            waited: self.core.clock_now().since(self.started),
-            held_by: None,
-        }
     }
 }

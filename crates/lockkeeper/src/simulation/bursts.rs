@@ -47,30 +47,26 @@ fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Ite
 }
 
 #[test(paused)]
-async fn live_callers_overtake_the_clean_up() {
+async fn the_clean_up_delays_only_releases_and_the_callers_of_its_names() {
     for spec in [&MUTEX, &FAIR_MUTEX, &READER] {
         let (core, network) = client();
         let guard = acquire(&core, spec, BURST, Budget::Try).await.unwrap();
         abandon(&core, spec, 0..BURST);
         let (before, began) = (network.sent(), Instant::now());
         drop(guard);
-        sleep(ROUND_TRIP / 2).await;
+        let _other = acquire(&core, spec, BURST + 1, Budget::Try).await.unwrap();
+        assert_eq!(began.elapsed(), ROUND_TRIP);
         assert!(
             network.sent() - before < BURST as u64 / 4,
             "{}",
             network.sent() - before
         );
-        sleep(ROUND_TRIP).await;
-        assert!(core.queues.all().iter().all(|queue| {
-            let is_dropped_guard = queue.target.name.as_str() == BURST.to_string();
-            !(is_dropped_guard && queue.is_releasing())
-        }));
 
-        // These names are the last to be cleaned up.
-        let tried = acquire(&core, spec, BURST - 1, Budget::Try);
-        let guards = tokio::try_join!(tried, acquire(&core, spec, BURST - 2, Budget::Unlimited));
+        // These names are the last to be cleaned up, and 128 are released in each round trip.
+        let tried = acquire(&core, spec, BURST, Budget::Try);
+        let guards = tokio::try_join!(tried, acquire(&core, spec, BURST - 1, Budget::Unlimited));
         assert!(
-            guards.is_ok() && began.elapsed() < ROUND_TRIP * 4,
+            guards.is_ok() && began.elapsed() < ROUND_TRIP * 20,
             "{:?}",
             began.elapsed()
         );

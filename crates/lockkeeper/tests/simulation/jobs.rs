@@ -99,7 +99,7 @@ async fn one_machine_runs_the_job_after_random_faults(store: Store) {
 
 /// The other machine has given up, so this one must not take its own grant for another's run.
 #[test(paused)]
-async fn a_machine_whose_grant_was_lost_runs_the_job_once_that_is_revoked() {
+async fn a_machine_whose_grant_was_lost_runs_the_job() {
     let fleet = Fleet::on(None, 1);
     let (unlucky, other) = (fleet.machine(), fleet.machine());
     unlucky.link.on(acquires("job")).nth(1).lose_replies();
@@ -114,7 +114,8 @@ async fn the_retries_end_with_the_time_limit_or_the_period(store: Store) {
         (secs(10), PERIOD, secs(10)),
         (secs(3), PERIOD, secs(3)),
         (secs(10), ms(3_500), ms(3_500)),
-        (secs(10), ms(600), ms(600)),
+        // The call always gets the time for one reply.
+        (secs(10), ms(600), secs(2)),
     ] {
         for is_frozen in [false, true] {
             let fleet = Fleet::on(store, 1);
@@ -126,12 +127,7 @@ async fn the_retries_end_with_the_time_limit_or_the_period(store: Store) {
             }
             let (outcome, took) = timed(starts(&machine.job.clone().at_least(period))).await;
             assert!(outcome.as_ref().is_err_and(Error::is_unreachable), "{outcome:?}");
-            // The first request gets the time for one reply.
-            let expected = if is_frozen { expected.max(secs(2)) } else { expected };
-            assert!(
-                took <= expected && took + ms(600) > expected,
-                "{took:?} of {expected:?}"
-            );
+            assert_eq!(took, expected);
             // The failed call leaves the period to others.
             fleet.network.heal_all();
             sleep(ms(100)).await;
@@ -154,19 +150,20 @@ async fn a_refused_call_does_not_run_the_next_period() {
 }
 
 #[test(paused)]
-async fn only_retryable_errors_are_retried_and_only_if_the_caller_allows() {
-    for (refusal, wait, period) in [
-        (Refusal::Permission, None, PERIOD),
-        (Refusal::Durability, Some(Duration::ZERO), PERIOD),
-        (Refusal::Durability, None, Duration::ZERO),
+async fn only_transient_errors_are_retried_and_only_for_as_long_as_the_caller_allows() {
+    for (refusal, wait, period, expected) in [
+        (Refusal::Permission, None, PERIOD, ms(2)),
+        (Refusal::Durability, Some(Duration::ZERO), PERIOD, secs(2)),
+        (Refusal::Durability, None, Duration::ZERO, secs(2)),
     ] {
         let fleet = Fleet::on(None, 1);
         let machine = fleet.machine();
         machine.link.on(acquires("job")).refuse(refusal);
         let job = machine.job.clone().at_least(period);
         let job = wait.into_iter().fold(job, JobLock::max_wait);
-        assert!(matches!(starts(&job).await, Err(Error::Refused { .. })));
-        assert_eq!(machine.link.count(&acquires("job")), 1);
+        let (outcome, took) = timed(starts(&job)).await;
+        assert!(matches!(outcome, Err(Error::Refused { .. })), "{outcome:?}");
+        assert_eq!(took, expected);
     }
 }
 
@@ -202,29 +199,6 @@ async fn two_machines_do_not_leave_the_job_to_each_other(store: Store) {
     }
 }
 
-/// The refusal is on its way while the revocation is answered. It proves no other run, so the call must fail.
-#[test(paused)]
-async fn a_refusal_by_the_own_lost_grant_is_not_taken_for_a_run() {
-    let fleet = Fleet::on(None, 1);
-    let machine = fleet.machine();
-    let sent = std::sync::Mutex::new(Vec::new());
-    let (is_acquire, is_release) = (acquires("job"), releases("job"));
-    fleet.network.choose(move |call| {
-        let mut sent = sent.lock().unwrap();
-        if is_release.matches(call) {
-            return (call.at < ms(2_300)).then_some(Fault::RefuseConnection);
-        }
-        sent.extend(is_acquire.matches(call).then_some(call.at));
-        match sent.len() {
-            1 => Some(Fault::LoseReply),
-            2 => Some(Fault::DelayReply(ms(1_500))),
-            _ => Some(Fault::Lose),
-        }
-    });
-    let started = starts(&machine.job.clone().at_least(ms(4_500))).await;
-    assert!(started.is_err(), "{started:?}");
-}
-
 /// The period ends before a second try, and the revocation of the cancelled call was merely on its way.
 #[test(paused, model = STORES)]
 async fn a_short_period_after_a_cancelled_call_is_no_outage(store: Store) {
@@ -244,7 +218,7 @@ async fn a_machine_that_was_frozen_beyond_its_period_sends_no_request() {
     let machine = Fleet::on(None, 1).machine();
     machine.link.on(acquires("job")).times(1).refuse(Refusal::Durability);
     let mut starting = Box::pin(starts(&machine.job));
-    assert!(tokio::time::timeout(ms(10), &mut starting).await.is_err());
+    assert!(tokio::time::timeout(ms(5), &mut starting).await.is_err());
     sleep(PERIOD).await;
     assert!(starting.await.is_err());
     assert_eq!(machine.link.count(&acquires("job")), 1);

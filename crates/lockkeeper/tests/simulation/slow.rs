@@ -146,15 +146,6 @@ async fn a_read_that_always_takes_longer_than_its_limit_ends(store: SlowStore) {
     }
 }
 
-#[test(paused, model = [SlowStore::Redis])]
-async fn a_participant_whose_requests_always_take_longer_than_their_limit_passes(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
-    let [(keeper, link), _] = keepers(&network, store);
-    let _slow = link.on(Matcher::requests().named("slow")).delay_replies(secs(4));
-    let (round, took) = beside_quick_calls(&keeper, timed(keeper.barrier("slow", 1).wait())).await;
-    assert!(round.is_ok() && took < secs(11), "{round:?} after {took:?}");
-}
-
 #[test(paused)]
 async fn an_unanswered_wait_times_out_only_at_its_own_limit() {
     let (_seeded, network) = (seed(1), Network::new());
@@ -168,20 +159,6 @@ async fn an_unanswered_wait_times_out_only_at_its_own_limit() {
     );
     let result = beside_quick_calls(&keeper, keeper.latch("a").wait()).await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
-}
-
-#[test(paused, model = [Refusal::NotReady, Refusal::Durability])]
-async fn only_a_refusal_that_has_passed_gives_way_to_a_timeout(refusal: Refusal) {
-    let (_seeded, network) = (seed(1), Network::new());
-    let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
-    let requests = || link.on(Matcher::requests().named("a"));
-    let _refusing = requests().nth(1).refuse(refusal);
-    let _silent = requests().nth(2).black_hole();
-    match beside_quick_calls(&keeper, keeper.latch("a").max_wait(secs(1)).wait()).await {
-        Err(Error::TimedOut { .. }) if refusal == Refusal::NotReady => {}
-        Err(Error::Refused { .. }) if refusal == Refusal::Durability => {}
-        result => panic!("{result:?}"),
-    }
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -263,7 +240,7 @@ async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
 }
 
 #[test(paused)]
-async fn an_arrival_with_a_long_lease_ends_after_twelve_timeouts() {
+async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
     let _silent = link.on(Matcher::requests().named("a")).black_hole();

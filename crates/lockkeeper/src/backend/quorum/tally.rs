@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::Quorum;
-use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, no_reply};
+use crate::base::limits::NO_REPLY_AFTER;
+use crate::engine::{Cause, NoQuorum, StepError, no_reply};
 use crate::error::{Effect, NodeOutcome, Refusal};
 
 pub(super) struct NodeTally<'a> {

@@ -29,9 +29,8 @@ use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
 use super::{inspect, renewal, steps};
-use crate::engine::{
-    Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
-};
+use crate::base::limits::NO_REPLY_AFTER;
+use crate::engine::{Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, Released, Reply, Step, StepError};
 
 /// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);

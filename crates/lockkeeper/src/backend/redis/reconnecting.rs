@@ -11,9 +11,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::Connection;
 use super::server::Server;
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::task::spawn;
-use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::engine::{Cause, StepError};
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
 
@@ -76,7 +77,7 @@ impl ReconnectingConnection {
                 connection: None,
                 attempt: Weak::new(),
                 probe: Weak::new(),
-                backoff: Backoff::reconnecting(),
+                backoff: Backoff::new(),
                 pause: None,
             }),
             last_error: watch::Sender::new(None),

@@ -7,7 +7,6 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
 use tokio::runtime::Handle;
@@ -20,7 +19,7 @@ use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
 use crate::base::task::spawn;
 use crate::engine::{Channel, SignalChange, SignalTable};
 
@@ -35,7 +34,7 @@ pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let subscriber = Subscriber {
         server: Arc::clone(server),
         changes,
-        backoff: Backoff::reconnecting(),
+        backoff: Backoff::new(),
         wanted: HashMap::new(),
         dirty: HashSet::new(),
         subscribed: HashSet::new(),
@@ -199,7 +198,7 @@ impl Subscriber {
                 }
                 (None, _) if is_confirmed => drop(self.subscribed.remove(&name)),
                 (Some(_), Value::ServerError(error)) => {
-                    let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+                    let backoff = Backoff::after_denial();
                     let (retry, backoff) = self.refused.entry(name).or_insert((until, backoff));
                     *retry = Instant::now() + backoff.next();
                     if !std::mem::replace(&mut self.has_warned, true) {

@@ -6,8 +6,8 @@ use super::SessionEngine;
 use super::pool::SessionSlot;
 use super::store::Session;
 use super::sweep::FIRST_SWEEP_DELAY;
-use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
+use crate::base::limits::Backoff;
 use crate::engine::SessionProof;
 
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
@@ -39,7 +39,7 @@ impl SessionEngine {
         }
         // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
         // on etcd is lost with any one of its leases.
-        let (mut backoff, give_up) = (Backoff::reconnecting(), self.now().plus(session.proof().timeout));
+        let (mut backoff, give_up) = (Backoff::new(), self.now().plus(session.proof().timeout));
         while self.now() < give_up && session.close().await.is_err() {
             sleep(backoff.next()).await;
         }
@@ -70,7 +70,7 @@ impl SessionEngine {
     async fn keep_alive(&self, session: &dyn Session) {
         let proof = session.proof();
         let interval = proof.timeout / HEARTBEATS_PER_TIMEOUT;
-        let (mut backoff, mut due) = (Backoff::reconnecting(), self.now().plus(interval));
+        let (mut backoff, mut due) = (Backoff::new(), self.now().plus(interval));
         loop {
             sleep(due.since(self.now())).await;
             if !self.is_alive(session) {

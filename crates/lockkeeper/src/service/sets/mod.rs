@@ -16,7 +16,6 @@ use super::Core;
 use super::attempt::{Budget, Request};
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::engine::StepError;
 use crate::error::Error;
 
 type GuardResult = Result<Arc<GuardInner>, Error>;
@@ -66,30 +65,29 @@ impl<'a> TimeLimit<'a> {
         if budget == Budget::Within(Duration::ZERO) {
             return Err(self.timed_out(queue));
         }
-        match acquire_within(queue, request, budget).await {
-            Err(Error::TimedOut { name, held_by, .. }) => Err(Error::TimedOut {
-                name,
-                waited: self.waited(),
-                held_by,
-            }),
-            result => result,
-        }
+        self.acquire(queue, request, budget).await
     }
 
     /// Makes one attempt, and waits for its reply up to the deadline.
     async fn try_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
-        let started = queue.core.clock_now();
-        let attempt = acquire_within(queue, request, Budget::Try);
-        if let Some(result) = self.core.timeout_at(self.deadline, attempt).await {
-            return result;
+        self.acquire(queue, request, Budget::Try).await
+    }
+
+    async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, budget: Budget) -> GuardResult {
+        let request = Request {
+            budget,
+            will_wait: request.will_wait || budget != Budget::Try,
+            ..request.clone()
+        };
+        let mut patience = queue.core.settings.patience(budget, queue.core.now());
+        if self.deadline < Moment::MAX {
+            patience = patience.at_most(patience.since.plus(self.left()));
         }
-        // The attempt was dropped together with its own errors, and its last request may have run.
-        let (core, name) = (&queue.core, &queue.target.name);
-        let health = core.health_of(name);
-        Err(match core.outage(name, health.failure_since(started), started) {
-            Some(error) => StepError::possible(error.cause).into_error("acquiring", &queue.target),
-            None => self.timed_out(queue),
-        })
+        let mut result = Box::pin(queue.acquire_uncounted(&request, patience)).await;
+        if let Err(Error::TimedOut { waited, .. }) = &mut result {
+            *waited = self.waited();
+        }
+        result
     }
 
     /// Whether the call goes on after a failed attempt.
@@ -102,16 +100,8 @@ impl<'a> TimeLimit<'a> {
         Error::TimedOut {
             name: queue.target.name.to_string(),
             waited: self.waited(),
+            was_busy: true,
             held_by: None,
         }
     }
-}
-
-async fn acquire_within(queue: &Arc<WaitQueue>, request: &Request, budget: Budget) -> GuardResult {
-    let request = Request {
-        budget,
-        will_wait: request.will_wait || budget != Budget::Try,
-        ..request.clone()
-    };
-    Box::pin(queue.acquire_uncounted(&request, queue.core.now())).await
 }

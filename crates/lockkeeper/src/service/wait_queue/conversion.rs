@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
+use crate::base::limits::Patience;
 use crate::engine::{Acquire, Cause, Lane, StepError};
 use crate::error::{Effect, Error, InvalidInput, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
-use crate::service::outage::{FailureStreak, Patience};
+use crate::service::retry::FailureStreak;
 
 impl GuardInner {
     /// Turns a write guard into a read guard of the queue `to`. The write hold ends even if the request fails.
@@ -134,10 +135,8 @@ impl<'a> Conversion<'a> {
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         // An upgrade must not overtake the release of another reader of this process.
         core.timeout_at(until, core.releases_settled(&self.to.target)).await;
-        let server = core.server_of(&self.to.target.name);
-        self.attempt
-            .run(core, &server, Lane::Foreground, Patience::until(until))
-            .await
+        let patience = Patience::until(until, core.clock_now());
+        self.attempt.run(core, Lane::Foreground, patience).await
     }
 
     /// Returns the new guard, unless the grant has already expired.

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use super::{GuardInner, MISSING_RELEASE, WaitQueue};
 use crate::base::clock::Moment;
+use crate::base::limits::Patience;
 use crate::engine::Lane;
 use crate::error::Error;
 use crate::service::OnDrop;
 use crate::service::attempt::{Attempt, AttemptOutcome, Budget, Request};
-use crate::service::outage::{FailureStreak, Patience};
 use crate::service::traffic::{RequestClass, ServerTraffic};
 
 impl WaitQueue {
     /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
     ///
-    /// Returns `None` if the grant had expired on arrival, at the deadline, or if [`wait`](Self::wait) does.
+    /// Returns `None` if the grant had expired on arrival, or if [`wait`](Self::wait) does.
     pub(super) async fn attempt_directly(
         self: &Arc<Self>,
         request: &Request,
         first: bool,
         started: Moment,
-        deadline: Moment,
+        patience: Patience,
     ) -> Result<Option<Arc<GuardInner>>, Error> {
         let (core, settings) = (&self.core, &self.core.settings);
         let waits = request.budget != Budget::Try;
@@ -41,27 +41,7 @@ impl WaitQueue {
         let attempt = Arc::new(attempt);
         let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let name = &self.target.name;
-        let (server, patience) = (
-            core.server_of(name),
-            request.patience(settings, started, core.clock_now()),
-        );
-        if (!first || !core.releases.is_empty())
-            && let Err(error) = (core.patiently(name, MISSING_RELEASE, patience, self.admitted(&server))).await
-            && (!waits || core.clock_now() >= deadline)
-        {
-            // A request now could only be abandoned, and would add to the releases that have delayed it.
-            revoke.disarm();
-            return if waits {
-                Ok(None)
-            } else {
-                Err(error.into_error("acquiring", &self.target))
-            };
-        }
-        let outcome = match server.free_slot(RequestClass::Direct) {
-            Some(_slot) => attempt.run(core, &server, Lane::Foreground, patience).await,
-            None => Box::pin(self.run_as_overflow(&attempt, patience)).await,
-        };
+        let outcome = self.send_directly(&attempt, first, patience).await;
         let reply = match outcome {
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
             AttemptOutcome::Busy(busy) => Ok(busy),
@@ -71,8 +51,8 @@ impl WaitQueue {
         let now = core.now();
         let queued = match reply {
             Ok(busy) if !waits => Err(self.busy_error(busy.time_left.map(Duration::from_millis))),
-            Err(FailureStreak { error, .. }) if !waits || !error.is_transient() => {
-                Err(error.into_error("acquiring", &self.target))
+            Err(failures) if !waits || !failures.error.is_transient() => {
+                Err(self.attempt_error(failures, started, patience.deadline))
             }
             reply => self.update(|state| {
                 core.check_open()?;
@@ -89,7 +69,28 @@ impl WaitQueue {
             self.revoke(&attempt);
         }
         drop(end_direct);
-        self.wait(&queued?, started, deadline).await
+        self.wait(&queued?, started, patience.deadline).await
+    }
+
+    /// Sends the attempt once nothing of this process is in its way.
+    async fn send_directly(
+        self: &Arc<Self>,
+        attempt: &Arc<Attempt>,
+        first: bool,
+        mut patience: Patience,
+    ) -> AttemptOutcome {
+        let (core, name) = (&self.core, &self.target.name);
+        let server = core.server_of(name);
+        if !first || !core.releases.is_empty() {
+            let admitted = core.patiently(name, MISSING_RELEASE, &mut patience, self.admitted(&server));
+            if let Err(failures) = admitted.await {
+                return AttemptOutcome::Failed(failures);
+            }
+        }
+        match server.direct_slot() {
+            Some(_slot) => attempt.run(core, Lane::Foreground, patience).await,
+            None => Box::pin(self.run_as_overflow(attempt, patience)).await,
+        }
     }
 
     /// Waits until a direct attempt may be sent.
@@ -108,7 +109,7 @@ impl WaitQueue {
     /// Lets an attempt of a burst queue on the keeper's thread.
     async fn run_as_overflow(self: &Arc<Self>, attempt: &Arc<Attempt>, patience: Patience) -> AttemptOutcome {
         let (core, queued) = (Arc::clone(&self.core), Arc::clone(attempt));
-        let work = async move { queued.run_in_turn(&core, RequestClass::Overflow, patience).await };
+        let work = async move { queued.run_in_turn(&core, RequestClass::Call, patience).await };
         let (queue, attempt) = (Arc::clone(self), Arc::clone(attempt));
         // The caller has just left, and its own revocation may have found nothing to undo.
         let revoke = move |outcome| {
@@ -116,7 +117,7 @@ impl WaitQueue {
                 queue.revoke(&attempt);
             }
         };
-        let failed = |error| AttemptOutcome::Failed(FailureStreak::of(error, patience.since, Moment::ZERO));
-        self.core.overflow(work, revoke).await.unwrap_or_else(failed)
+        let outcome = self.core.overflow(work, revoke).await;
+        outcome.unwrap_or_else(AttemptOutcome::Failed)
     }
 }

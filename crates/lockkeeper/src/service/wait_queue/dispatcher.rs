@@ -69,7 +69,7 @@ impl Dispatcher {
                 self.granted(grant, now);
                 continue;
             }
-            let answered = queue.core.last_answer(&queue.core.server_of(&queue.target.name));
+            let answered = queue.core.last_answer(&queue.target.name);
             match queue.update_at(now, |state| state.next(&queue.core.settings, answered, now)) {
                 DispatcherStep::Stop(None) => return,
                 DispatcherStep::Stop(Some(entry)) => return Revocation::of_attempt(&queue, &entry).in_order().start(),
@@ -112,17 +112,8 @@ impl Dispatcher {
             let Some(hold) = hold else { return pending().await };
             hold.marked_lost().await;
         };
-        // The waiters of a mutex wait for its releases, which then skip any backlog.
-        let hurry_releases = async {
-            let (core, target) = (&self.queue.core, &self.queue.target);
-            if hold.is_none() && target.spec.has_one_hold() && !core.releases.is_empty() {
-                core.releases_settled(target).await;
-            }
-            pending::<()>().await;
-        };
         tokio::select! {
             biased;
-            () = hurry_releases => {}
             () = handed_off => {}
             () = signalled => {}
             () = hold_lost => {}
@@ -149,8 +140,7 @@ impl Dispatcher {
         // Read before sending, so that a signal which overtakes the reply is not missed.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
-        let sent = core.clock_now();
-        let patience = lock(&queue.state).patience(&waiter.request, &core.settings, sent);
+        let patience = lock(&queue.state).patience(&waiter.request, &core.settings, core.clock_now());
         let outcome = tokio::select! {
             biased;
             outcome = attempt.run_in_turn(core, RequestClass::Waiter, patience) => outcome,

@@ -6,14 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
+use crate::base::limits::{NO_REPLY_AFTER, Patience};
 use crate::base::token::Token;
-use crate::engine::{Lane, NO_REPLY_AFTER, Release, Released, Renewed, StepError};
+use crate::engine::{Lane, Release, Released, Renewed, StepError};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
-use crate::service::outage::Patience;
-use crate::service::retry::ask_until;
-use crate::service::traffic::RequestClass;
 use crate::service::{Core, OnDrop};
 
 /// One caller's use of a hold. Re-entrant guards share it.
@@ -66,8 +64,16 @@ impl GuardInner {
         let (hold, core) = (&self.hold, self.core());
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
-        let patience = Patience::until(hold.deadline());
-        let answer = ask_until(core, Lane::Foreground, &hold.target().name, patience, renewal).await;
+        let patience = Patience::until(hold.deadline(), core.clock_now());
+        let answer = core
+            .ask_until(
+                Lane::Foreground,
+                &hold.target().name,
+                patience,
+                StepError::is_transient,
+                renewal,
+            )
+            .await;
         let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
@@ -150,7 +156,7 @@ impl WaitQueue {
             .clock_now()
             .plus(hold.request_limit(core.settings.response_limit) + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
-        let sent = match server.free_slot(RequestClass::Unlock) {
+        let sent = match server.direct_slot() {
             Some(_slot) => self.release_directly(hold, deadline).await.map_err(Some),
             None => Err(None),
         };

@@ -14,7 +14,6 @@ mod conversion;
 mod direct;
 mod dispatcher;
 mod guard;
-mod job;
 mod poll_order;
 mod registry;
 mod revocation;
@@ -35,7 +34,6 @@ use tracing::Instrument;
 pub(crate) use self::closing::ClosingQueue;
 use self::closing::WithdrawalFlush;
 pub(crate) use self::guard::GuardInner;
-use self::job::RevocationCounts;
 use self::poll_order::PollOrder;
 use self::registry::QueueKey;
 pub(crate) use self::registry::QueueRegistry;
@@ -45,8 +43,10 @@ use self::waiter::LocalWaiter;
 use super::attempt::{Budget, Grant, Request};
 use super::hold::{Hold, HoldState};
 use super::holder_lookup::lookup_time;
+use super::retry::FailureStreak;
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
+use crate::base::limits::Patience;
 use crate::engine::{Cause, Released, StepError, Target};
 use crate::error::{Error, LossReason};
 
@@ -64,17 +64,25 @@ pub(crate) struct WaitQueue {
     changed: Notify,
     /// Used only in the shared queue of a fair mutex.
     poll_order: PollOrder,
-    /// Read only by a job lock.
-    revocations: RevocationCounts,
     withdrawal: WithdrawalFlush,
 }
 
 impl WaitQueue {
     /// Acquires the object within the request's budget.
     pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<GuardInner>, Error> {
+        let patience = self.core.settings.patience(request.budget, self.core.now());
+        self.acquire_with(request, patience).await
+    }
+
+    /// Like [`acquire`](Self::acquire), with another patience than that of the budget.
+    pub(crate) async fn acquire_with(
+        self: &Arc<Self>,
+        request: &Request,
+        patience: Patience,
+    ) -> Result<Arc<GuardInner>, Error> {
         self.core.check(&self.target)?;
-        let started = self.core.now();
-        let result = self.acquire_uncounted(request, started).await;
+        let started = patience.since;
+        let result = self.acquire_uncounted(request, patience).await;
         self.record(request.budget, self.core.clock_now().since(started), result.as_deref());
         result
     }
@@ -83,7 +91,7 @@ impl WaitQueue {
     pub(super) async fn acquire_uncounted(
         self: &Arc<Self>,
         request: &Request,
-        started: Moment,
+        patience: Patience,
     ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
         // Readers and fair waiters do not wait for each other locally. The server orders them.
@@ -92,46 +100,72 @@ impl WaitQueue {
         } else {
             self.private()
         };
-        let result = queue.acquire_from(request, started).instrument(span).await;
+        let result = queue.acquire_from(request, patience).instrument(span).await;
         // If the keeper closed meanwhile, this drops the guard and so releases it.
         self.core.check_open().and(result)
     }
 
-    async fn acquire_from(self: &Arc<Self>, request: &Request, started: Moment) -> Result<Arc<GuardInner>, Error> {
-        let core = &self.core;
-        let deadline = request.deadline(&core.settings, started);
-        let mut now = started;
-        if request.budget == Budget::Try
-            && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration())
-        {
-            // The server's reply starts the patience of the try anew, but a job must not start after its period.
-            let patience = request.patience(&core.settings, started, now);
-            let end = started.plus(core.settings.unreachable_after).min(patience.deadline);
-            let opened = core.timeout_at(end, opening).await;
-            now = core.now();
-            let silence = || Cause::no_reply("session", &core.settings.servers, now.since(started));
-            if let Err(error) = opened.unwrap_or_else(|| Err(StepError::none(silence())))
-                && (!error.is_transient() || now >= deadline.min(end))
-            {
-                return Err(error.into_error("acquiring", &self.target));
-            }
+    async fn acquire_from(
+        self: &Arc<Self>,
+        request: &Request,
+        mut patience: Patience,
+    ) -> Result<Arc<GuardInner>, Error> {
+        let (core, started) = (&self.core, patience.since);
+        let is_try = request.budget == Budget::Try;
+        let deadline = if is_try { patience.end() } else { patience.deadline };
+        if is_try && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration()) {
+            Box::pin(self.await_session(opening, &mut patience)).await?;
         }
         loop {
             // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
+            let now = patience.since;
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(self.busy_error(time_left)),
-                Admission::Direct { first } => self.attempt_directly(request, first, started, deadline).await?,
+                Admission::Direct { first } => self.attempt_directly(request, first, started, patience).await?,
                 Admission::Queued(waiter) => self.wait(&waiter, started, deadline).await?,
             };
-            match guard {
-                Some(guard) => return Ok(guard),
-                None => self.check_time(request, started, deadline)?,
+            if let Some(guard) = guard {
+                return Ok(guard);
             }
-            now = core.now();
+            core.check_open()?;
+            patience.since = core.now();
+            if patience.since >= deadline {
+                let cause = Cause::Unreachable("too slow: the lease had expired when the grant arrived".to_owned());
+                return Err(if is_try {
+                    StepError::possible(cause).into_error("acquiring", &self.target)
+                } else {
+                    self.deadline_error(started)
+                });
+            }
         }
     }
 
-    /// Waits in the queue. Returns `None` at the deadline, or if the caller was polled too late to use its guard.
+    /// Waits until the session for a try is open. That takes several requests, so it gets the patience of a waiter.
+    async fn await_session(
+        &self,
+        opening: impl Future<Output = Result<(), StepError>>,
+        patience: &mut Patience,
+    ) -> Result<(), Error> {
+        let core = &self.core;
+        let mut longer = core
+            .settings
+            .patience(Budget::Unlimited, patience.since)
+            .at_most(patience.deadline);
+        let opened = core.patiently(&self.target.name, "session", &mut longer, opening).await;
+        let now = core.now();
+        let failed = |error| FailureStreak::of(error, patience.since, Moment::ZERO);
+        match opened.and_then(|opened| opened.map_err(failed)) {
+            Err(failures) if !failures.error.is_transient() || now >= patience.end() => {
+                Err(self.attempt_error(failures, patience.since, patience.deadline))
+            }
+            _ => {
+                patience.since = now;
+                Ok(())
+            }
+        }
+    }
+
+    /// Waits in the queue. Returns `None` if the caller was polled too late to use its guard.
     async fn wait(
         self: &Arc<Self>,
         waiter: &Arc<LocalWaiter>,
@@ -157,33 +191,38 @@ impl WaitQueue {
                 until = deadline;
             }
         }
-        let Some(result) = waiter.take() else { return Ok(None) };
+        let Some(result) = waiter.take() else {
+            // Once the last waiter has left, the queue forgets what it was waiting for.
+            let is_late = self.core.now() >= deadline;
+            return if is_late {
+                Err(self.deadline_error(started))
+            } else {
+                Ok(None)
+            };
+        };
         leave.disarm();
         let guard = result?;
         guard.hold.is_picked_up.store(true, Ordering::Release);
         Ok(guard.loss().is_none().then_some(guard))
     }
 
-    /// Fails if the keeper is closed or the deadline has passed. The error distinguishes contention from an outage.
-    fn check_time(self: &Arc<Self>, request: &Request, started: Moment, deadline: Moment) -> Result<(), Error> {
-        self.core.check_open()?;
-        let now = self.core.now();
-        if now < deadline {
-            return Ok(());
+    /// The error of a call that ends with its direct attempt. Even a try has a `deadline` if it is part of a set.
+    fn attempt_error(&self, failures: FailureStreak, started: Moment, deadline: Moment) -> Error {
+        if self.core.clock_now() >= deadline {
+            self.core
+                .deadline_error(&self.target, "acquiring", started, Some(failures), false)
+        } else {
+            failures.error.into_error("acquiring", &self.target)
         }
-        let health = self.core.health_of(&self.target.name);
-        match self.update_at(now, |state| state.outage(health, &self.core.settings, started, now)) {
-            Some(error) => Err(error.into_error("waiting", &self.target)),
-            None if request.budget == Budget::Try => {
-                let cause = Cause::Unreachable("too slow: the lease had expired when the grant arrived".to_owned());
-                Err(StepError::possible(cause).into_error("acquiring", &self.target))
-            }
-            None => Err(Error::TimedOut {
-                name: self.target.name.to_string(),
-                waited: now.since(started),
-                held_by: self.core.last_seen_holder(&self.target),
-            }),
-        }
+    }
+
+    /// The error of a waiter that began at `started`, and has reached its deadline.
+    fn deadline_error(self: &Arc<Self>, started: Moment) -> Error {
+        let (core, now) = (&self.core, self.core.now());
+        let (trouble, was_busy) = self.update_at(now, |state| {
+            (state.trouble(&core.settings, now), state.was_busy(started))
+        });
+        core.deadline_error(&self.target, "waiting", started, trouble, was_busy)
     }
 
     /// The holds, and the number of callers that are waiting for one.

@@ -10,7 +10,6 @@ use tokio::sync::Notify;
 
 use super::WaitQueue;
 use super::closing::WithdrawalFlush;
-use super::job::RevocationCounts;
 use super::poll_order::PollOrder;
 use super::state::QueueState;
 use crate::base::name::Name;
@@ -63,7 +62,6 @@ impl QueueRegistry {
             state: Mutex::new(QueueState::new(Arc::clone(&target))),
             changed: Notify::new(),
             poll_order: PollOrder::default(),
-            revocations: RevocationCounts::default(),
             withdrawal: WithdrawalFlush::default(),
             target,
         });

@@ -4,7 +4,6 @@
 //! A *revocation* therefore repeats the release until the reply is final, which means that no earlier request can still
 //! run. A revoked owner id is never used again.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +11,8 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use super::WaitQueue;
-use super::job::{EventCount, RevocationCounts};
-use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
+use crate::base::limits::Backoff;
 use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
@@ -86,14 +84,10 @@ pub(super) struct Revocation {
     lease: Duration,
     /// When the key has expired even if no release arrives.
     expires: Moment,
-    /// The class of the first request.
-    class: RequestClass,
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
     /// Whether the object is available already. No attempt and no other release must then wait for this one.
     only_repeats: bool,
-    /// Whether a reply has been reported.
-    is_answered: bool,
     /// Whether the queue is waiting for the first reply.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
@@ -110,10 +104,8 @@ impl Revocation {
             requests: Arc::clone(&attempt.step.requests),
             lease: Duration::from_millis(attempt.step.lease),
             expires: queue.core.latest_expiry(lease_ms),
-            class: RequestClass::AttemptCleanUp,
             may_have_released: false,
             only_repeats: false,
-            is_answered: false,
             queue_waits: false,
             caller: None,
             unflushed: None,
@@ -121,10 +113,7 @@ impl Revocation {
     }
 
     fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
-        Self {
-            class: RequestClass::HoldCleanUp,
-            ..Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
-        }
+        Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
     }
 
     pub(super) fn of_attempt(queue: &Arc<WaitQueue>, attempt: &Attempt) -> Self {
@@ -149,11 +138,9 @@ impl Revocation {
     pub(super) fn start(mut self) {
         // Outside tokio, a cancelled acquire may still be on its way to the keeper's thread.
         self.requests.retire();
-        self.count(|counts| &counts.begun);
         if self.requests.are_void() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
-            self.report(Some(Released::NotThere));
-            return self.count(|counts| &counts.ended);
+            return self.report(Some(Released::NotThere));
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
@@ -165,32 +152,25 @@ impl Revocation {
         let first = (!self.only_repeats).then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
-            let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+            let mut backoff = Backoff::new();
             let mut next = Some(core.clock_now());
             // Direct attempts wait only for the first request, whether or not it is answered.
-            if let Some((first, _in_backlog)) = first {
-                let _slot = server.release_slot(self.class, first.awaited()).await;
+            if let Some(_pending) = first {
+                let _slot = server.slot(RequestClass::Release).await;
                 next = self.send(&mut backoff).boxed().await;
             }
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
-                let server = core.server_of(&self.release.target.name);
-                let _slot = server.slot(RequestClass::RepeatedCleanUp, pending()).await;
-                next = self.repeat(&mut backoff).boxed().await;
+                // Repeats may be slow and many, so they use only spare slots, and none of first releases.
+                next = match core.server_of(&self.release.target.name).free_slot(RequestClass::Call) {
+                    Some(_slot) => self.send(&mut backoff).boxed().await,
+                    None => Some(core.clock_now().plus(backoff.next())),
+                };
             }
             self.report(None);
-            self.count(|counts| &counts.ended);
             drop(running);
         });
         core.executor.spawn_short(task);
-    }
-
-    /// Sends the release again, unless the key has expired meanwhile. So the queue for a silent server stays bounded.
-    async fn repeat(&mut self, backoff: &mut Backoff) -> Option<Moment> {
-        if self.queue.core.clock_now() >= self.expires {
-            return None;
-        }
-        self.send(backoff).await
     }
 
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
@@ -229,19 +209,9 @@ impl Revocation {
         Some(self.queue.core.clock_now().plus(pause))
     }
 
-    /// Counts an event in the life of an attempt's revocation.
-    fn count(&self, event: fn(&RevocationCounts) -> &EventCount) {
-        if matches!(self.class, RequestClass::AttemptCleanUp) {
-            event(&self.queue.revocations).add_one();
-        }
-    }
-
     /// Passes a reply to the queue and the caller, if they are still waiting for one.
     fn report(&mut self, reply: Option<Released>) {
         self.unflushed = None;
-        if !std::mem::replace(&mut self.is_answered, true) {
-            self.count(|counts| &counts.answered);
-        }
         if std::mem::take(&mut self.queue_waits) {
             self.queue.released(reply);
         }

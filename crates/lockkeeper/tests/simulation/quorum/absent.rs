@@ -94,8 +94,8 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
         }
     };
     assert_outage(&outage);
-    // The release after the first wait has been silent for 250 ms when the next wait begins.
-    assert_eq!(ms(10) * timeouts, ms(250));
+    // The release after the first wait has been silent for 250 ms when the last wait ends.
+    assert_eq!(ms(10) * (timeouts + 2), ms(250));
 }
 
 /// A node that never received a request needs no clean-up, so `close` does not wait for it.

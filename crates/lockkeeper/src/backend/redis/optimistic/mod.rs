@@ -11,8 +11,8 @@ use tokio::runtime::Handle;
 use self::transaction::Transaction;
 use super::pool::Pool;
 use super::server::Server;
-use crate::base::backoff::Backoff;
 use crate::base::lease::whole_milliseconds;
+use crate::base::limits::Backoff;
 use crate::error::Error;
 
 /// How many connections are kept for the next update.
@@ -113,7 +113,7 @@ impl Updates {
         mut decide: impl FnMut(&[Option<Vec<u8>>], &mut Changes) -> T,
     ) -> Result<T, Error> {
         let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
-        let mut backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
+        let mut backoff = Backoff::after_conflict();
         for attempt in 1..=self.attempts {
             let transaction = Transaction::begin(&self.pool, &keys).await?;
             let mut changes = Changes(Vec::new());

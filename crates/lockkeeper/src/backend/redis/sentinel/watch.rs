@@ -1,7 +1,6 @@
 //! Subscribes to the failover announcements of all sentinels, and verifies them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value, cmd};
 use tokio::runtime::Handle;
@@ -11,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
 use crate::backend::redis::config::PING_INTERVAL;
 use crate::backend::redis::reply::text;
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
 use crate::base::lock;
 use crate::base::task::spawn;
 
@@ -34,7 +33,7 @@ impl Sentinels {
     async fn verify_announcements(self: Arc<Self>) {
         loop {
             self.recheck.notified().await;
-            let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
+            let mut backoff = Backoff::new();
             for _ in 0..MAX_LOOKUPS {
                 if let Err(error) = self.endpoint().await {
                     tracing::debug!(?error, "no majority of the sentinels");
@@ -56,7 +55,7 @@ impl Sentinels {
     }
 
     async fn stay_subscribed(self: Arc<Self>, sentinel: RedisConfig) {
-        let mut backoff = Backoff::reconnecting();
+        let mut backoff = Backoff::new();
         loop {
             match self.subscribe(&sentinel).await {
                 Some(()) => backoff.reset(),

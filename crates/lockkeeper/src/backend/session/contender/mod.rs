@@ -23,9 +23,9 @@ use super::SessionEngine;
 use super::pool::SessionUse;
 use super::snapshot::{Entry, Role, TokenBlock};
 use super::store::{SessionFuture, WatchEvent};
-use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
+use crate::base::limits::Backoff;
 use crate::base::lock;
 use crate::engine::{Acquire, Acquired, Busy, Lane, Released, RemovalNotice, Renewed, StepError};
 
@@ -142,7 +142,7 @@ impl Contender {
 
     /// Runs until no entry is left in the session.
     async fn serve(mut self, steps: &mut mpsc::UnboundedReceiver<ContenderStep>) {
-        let (mut backoff, engine) = (Backoff::reconnecting(), Arc::clone(&self.engine));
+        let (mut backoff, engine) = (Backoff::new(), Arc::clone(&self.engine));
         let mut session_lost = pin!(engine.session_lost.notified());
         loop {
             let left = self.expires.since(self.engine.now());

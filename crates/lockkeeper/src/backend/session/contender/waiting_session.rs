@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{Contender, Standing, lease_of};
 use crate::backend::session::snapshot::Entry;
 use crate::backend::session::store::{Committed, MAX_ENTRIES_PER_COMMIT, NameChange, Session};
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
 use crate::engine::StepError;
 use crate::error::Effect;
 
@@ -68,7 +68,7 @@ impl Contender {
         if !result.as_ref().is_err_and(|error| error.effect == Effect::Possible) {
             return result;
         }
-        let mut backoff = Backoff::reconnecting();
+        let mut backoff = Backoff::new();
         while let Err(error) = &result
             && self.engine.is_alive(target)
         {

@@ -22,10 +22,11 @@ use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
+use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::ReplyPace;
 use crate::base::lock;
-use crate::base::pace::ReplyPace;
 use crate::connect::{HostAddress, HostSearch};
-use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
 /// The operations of a group. The rest of the limit is for the lists of the nested transactions.

@@ -21,10 +21,10 @@ use super::query::apply;
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::{NameChange, NewEntry, Session, SessionFuture};
 use super::{SessionEngine, barrier, record, reply_of};
-use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::DEFAULT_LEASE;
+use crate::base::limits::Backoff;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -35,9 +35,6 @@ use crate::error::Effect;
 
 /// How often the task checks for callers that have gone, and retries a failed clean-up.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The longest pause after another process has changed the record first.
-const MAX_CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
 type QueuedOperation = (Operation, ReplySender<Outcome>);
 
@@ -101,7 +98,7 @@ impl RecordWriter {
 
     /// Runs until no caller is left, and nothing remains to be removed.
     async fn run(mut self, mut operations: mpsc::UnboundedReceiver<QueuedOperation>) {
-        let mut backoff = Backoff::new(Duration::from_millis(1), MAX_CONFLICT_PAUSE);
+        let mut backoff = Backoff::after_conflict();
         let mut pause = CLEAN_UP_INTERVAL;
         loop {
             if self.queue.is_empty() {

@@ -25,7 +25,7 @@ use super::transaction::{TransactBatch, TransactReply, TransactRequest};
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
-use crate::base::pace::ReplyPace;
+use crate::base::limits::ReplyPace;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;

@@ -13,16 +13,17 @@ use super::error::within;
 use super::pool::{ConnectionPool, random_id};
 use super::primary::SLOW_SERVER_LIMIT;
 use super::watch::PolledWatches;
-use crate::base::backoff::Backoff;
-use crate::engine::{NO_REPLY_AFTER, StepError};
+use crate::base::limits::Backoff;
+use crate::base::limits::NO_REPLY_AFTER;
+use crate::engine::StepError;
 
 /// How long the connection listens after the last waiter.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
-    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+    let mut backoff = Backoff::after_denial();
     // Each probe needs a second connection, and can leave one of a pooler's server connections listening.
-    let mut probes = Backoff::new(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
+    let mut probes = Backoff::between(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
         let receiver = Arc::clone(watches);

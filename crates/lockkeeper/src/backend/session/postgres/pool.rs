@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::connection::PostgresConnection;
 use super::primary::PrimarySearch;
 use super::schema::SchemaFacts;
-use crate::base::backoff::Backoff;
+use crate::base::limits::Backoff;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::{lock, task};
-use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::engine::{Cause, StepError};
 
 const MAX_CONNECTIONS: usize = 4;
 
@@ -96,7 +97,7 @@ impl ConnectionPool {
             in_use: 0,
             is_connecting: false,
             failure: None,
-            backoff: Backoff::reconnecting(),
+            backoff: Backoff::new(),
             connect_after: Instant::now(),
             waited: (Instant::now(), Duration::ZERO),
             is_closing_idle: false,

@@ -4,17 +4,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use tokio::time::{Instant, timeout};
 
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
 use super::progress::SlowProgress;
 use crate::base::clock::Clock;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
-use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 /// How long a login or a request goes on after its caller has given up. The server may only be slow.
@@ -84,10 +84,8 @@ impl PrimarySearch {
         let (host, limit) = (&search.hosts[0].0, search.limit);
         let repeat_after = self.config.session.options.connect_limit;
         if host.starts_with('/') {
-            // The socket may belong to a proxy, which can lose a connection like any network.
-            let repeating = repeat_while_silent(repeat_after, || attempt(None));
             let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, limit)));
-            return timeout(limit, repeating).await.unwrap_or_else(silence);
+            return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
         }
         let search = HostSearch {
             stagger: NO_REPLY_AFTER.min(repeat_after / 4),
@@ -124,20 +122,5 @@ impl PrimarySearch {
 
     pub(super) fn is_current(&self, connection: &PostgresConnection) -> bool {
         self.current.load(Ordering::Relaxed) == connection.started
-    }
-}
-
-/// Starts a further attempt after each silence of `period`. A transient failure waits for those that still run.
-async fn repeat_while_silent<T, F>(period: Duration, attempt: impl Fn() -> F) -> Result<T, StepError>
-where
-    F: Future<Output = Result<T, StepError>>,
-{
-    let mut running = FuturesUnordered::from_iter([attempt()]);
-    loop {
-        match timeout(period, running.next()).await {
-            Ok(Some(Err(error))) if error.is_transient() && !running.is_empty() => {}
-            Ok(Some(result)) => return result,
-            Ok(None) | Err(_) => running.push(attempt()),
-        }
     }
 }

@@ -27,10 +27,11 @@ use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::lock;
 use crate::base::task;
 use crate::connect::ServerStream;
-use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError};
+use crate::engine::{Cause, SessionProof, StepError};
 
 /// How long a connection with watches may be silent before the client checks it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

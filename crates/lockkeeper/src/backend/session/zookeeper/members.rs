@@ -15,11 +15,12 @@ use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::SessionConfig;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
+use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::ReplyPace;
 use crate::base::lock;
-use crate::base::pace::ReplyPace;
 use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
-use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError, no_reply};
+use crate::engine::{Cause, SessionProof, StepError, no_reply};
 use crate::error::{Error, Refusal};
 
 const MAX_TICK: Duration = Duration::from_secs(60 * 60);

@@ -7,13 +7,13 @@ use std::time::Duration;
 use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
-use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
+use crate::base::limits::{Patience, RETRY_WINDOW};
+use crate::engine::{Busy, Cause, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::{Effect, Error};
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Grant, Request};
 use crate::service::hold::HoldState;
-use crate::service::operation::RETRY_WINDOW;
-use crate::service::outage::{FailureStreak, Patience, ServerHealth};
+use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::waiting::recheck_after;
 
@@ -108,6 +108,7 @@ impl QueueState {
         now: Moment,
     ) {
         self.end_grants_in_a_row();
+        self.dispatcher.asks_since = None;
         if !failures.error.is_transient() {
             self.dispatcher.pause = None;
             // Every waiter with the same spec would get the same error.
@@ -139,35 +140,35 @@ impl QueueState {
 
     /// The patience of the dispatcher with an attempt that starts at `now`.
     pub(crate) fn patience(&self, request: &Request, settings: &Settings, now: Moment) -> Patience {
-        let mut window = request.attempt_window(settings);
+        let mut silence = settings.unreachable_after;
         if let Some(failures) = self.failures.as_ref().filter(|_| request.budget == Budget::Unlimited) {
             // Stop when the server counts as unreachable, but leave it some time to reply.
-            let left = failures.since().plus(settings.unreachable_after).since(now);
-            window = window.min(left.max(settings.response_limit / 4));
+            let left = failures.since().plus(silence).since(now);
+            silence = left.max(settings.response_limit / 4);
         }
-        Patience::for_silence(window, now)
+        Patience::for_silence(silence, now)
     }
 
-    /// Applies [`ServerHealth::outage`] to a waiter of this queue that times out.
-    pub(crate) fn outage(
-        &self,
-        mut health: ServerHealth,
-        settings: &Settings,
-        started: Moment,
-        now: Moment,
-    ) -> Option<StepError> {
-        // A waiter behind a local holder needs the server only for the renewals of that hold.
-        match self.shared_hold().map(|hold| (hold.state(now), hold.grant.since)) {
+    /// The failed or unanswered requests on which the waiters depend.
+    pub(crate) fn trouble(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
+        let since = match self.shared_hold().map(|hold| (hold.state(now), hold.grant.since)) {
+            // A waiter behind a local holder needs the server only for the renewals of that hold.
             Some((HoldState::Held, _)) => return None,
-            Some((HoldState::Doubtful, since)) => health.unanswered(since, now, None),
-            _ => {}
-        }
-        health.outage(
-            settings,
-            self.failures.as_ref().map(|failures| &failures.error),
-            started,
-            now,
-        )
+            Some((HoldState::Doubtful, since)) => since,
+            _ if self.failures.is_some() => return self.failures.clone(),
+            _ => {
+                // The direct attempt of another caller proves nothing, because that caller may not read its reply.
+                let releasing = self.is_releasing().then_some(self.releasing_since);
+                releasing.or(self.dispatcher.asks_since)?
+            }
+        };
+        let silent = StepError::possible(Cause::no_reply("answer", &settings.servers, Duration::ZERO));
+        Some(FailureStreak::of(silent, since, Moment::ZERO))
+    }
+
+    /// Whether the object has had a holder since `started`.
+    pub(crate) fn was_busy(&self, started: Moment) -> bool {
+        self.last_busy > started || self.shared_hold().is_some() || self.dispatcher.last_refusal.is_some()
     }
 
     // The entry in the server's queue.

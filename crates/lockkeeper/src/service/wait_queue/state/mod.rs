@@ -13,8 +13,8 @@ use std::time::Duration;
 pub(super) use self::next::{DispatcherPause, DispatcherStep};
 use self::next::{DispatcherState, Yielding};
 use super::waiter::LocalWaiter;
-use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
+use crate::base::limits::Backoff;
 use crate::base::token::Token;
 use crate::engine::object::LocalCallers;
 use crate::engine::{Released, Target};
@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Request};
 use crate::service::hold::{Hold, HoldState};
-use crate::service::outage::FailureStreak;
+use crate::service::retry::FailureStreak;
 
 #[derive(Debug)]
 pub(super) struct QueueState {
@@ -47,6 +47,8 @@ pub(super) struct QueueState {
     releasing_since: Moment,
     /// The result of the last release since the last grant.
     pub(super) last_release: Option<ReleaseOutcome>,
+    /// When the object was last known to be held, by this process or another.
+    last_busy: Moment,
     /// The failures since the last grant or refusal.
     failures: Option<FailureStreak>,
     /// Those of them that may have been granted, with their waiters, if such a grant never expires.
@@ -93,9 +95,10 @@ impl QueueState {
             releasing: 0,
             releasing_since: Moment::from_nanos(0),
             last_release: None,
+            last_busy: Moment::ZERO,
             failures: None,
             in_doubt: Vec::new(),
-            backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
+            backoff: Backoff::new(),
             is_contended: false,
             yielding: Yielding::default(),
             commands: QueueCommands::default(),
@@ -267,6 +270,8 @@ impl QueueState {
     /// Forgets the outcome of earlier attempts, after a grant or a refusal.
     fn attempt_answered(&mut self, now: Moment) {
         self.fail_in_doubt(now);
+        self.last_busy = now;
+        self.dispatcher.asks_since = None;
         self.failures = None;
         self.in_doubt.clear();
         self.backoff.reset();
@@ -317,6 +322,7 @@ impl QueueState {
             return false;
         };
         self.holds.swap_remove(index);
+        self.last_busy = now;
         if self.target.spec.has_one_hold() {
             self.not_picked_up.clear();
         }

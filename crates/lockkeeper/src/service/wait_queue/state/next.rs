@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::QueueState;
 use crate::base::clock::Moment;
+use crate::base::limits::{NO_REPLY_AFTER, Patience};
 use crate::engine::object::LocalCallers;
-use crate::engine::{Cause, Channel, NO_REPLY_AFTER, Seen, StepError, Topic};
+use crate::engine::{Cause, Channel, Seen, StepError, Topic};
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
-use crate::service::outage::Patience;
 use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::{HandoffBudget, Settings};
 
@@ -22,6 +22,8 @@ pub(super) struct DispatcherState {
     pub(super) is_running: bool,
     /// The pause before the next attempt.
     pub(super) pause: Option<DispatcherPause>,
+    /// When the attempt in flight began.
+    pub(super) asks_since: Option<Moment>,
     pub(super) last_refusal: Option<LastRefusal>,
     /// The attempt that has an entry in the server's queue.
     pub(super) entry: Option<Arc<Attempt>>,
@@ -137,7 +139,7 @@ impl QueueState {
             return DispatcherStep::Pause(DispatcherPause { until, seen }, None);
         }
         self.dispatcher.pause = None;
-        self.attempt(settings)
+        self.attempt(settings, now)
     }
 
     /// The pause while this process itself holds, acquires, releases or yields a mutex.
@@ -149,21 +151,19 @@ impl QueueState {
         }
         if let Some(since) = self.first_direct {
             // If the future of the direct attempt is no longer polled, the waiters proceed without it.
-            let windows = self.waiters.iter().map(|one| one.request.attempt_window(settings));
-            let window = windows.fold(settings.response_limit, Ord::max);
-            let until = since.plus(window.saturating_add(settings.pickup_timeout));
+            let until = since.plus(settings.response_limit.saturating_add(settings.pickup_timeout));
             if now < until {
                 return Some(DispatcherPause::until(until));
             }
             self.first_direct = None;
         }
         if self.releasing > 0 {
-            let patience = Patience::for_silence(settings.unreachable_after, self.releasing_since);
+            let mut patience = Patience::for_silence(settings.unreachable_after, self.releasing_since);
             if now < patience.end() {
                 return Some(DispatcherPause::until(patience.end()));
             }
             // While the server answers others, the waiters proceed. The future of an unlock may no longer be polled.
-            let patience = patience.after_answer(answered);
+            patience.note_answer(answered);
             if now >= patience.end() {
                 let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(patience.since));
                 let error = StepError::none(cause).into_error("waiting", &self.target);
@@ -177,7 +177,7 @@ impl QueueState {
     }
 
     /// Starts an attempt for the head of the queue. After a refusal, the dispatcher subscribes first.
-    fn attempt(&mut self, settings: &Settings) -> DispatcherStep {
+    fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
         let waiter = Arc::clone(&self.waiters[0]);
         let needs_signals = self.dispatcher.last_refusal.is_some() && waiter.request.polling.is_none();
         if needs_signals && self.wanted_channel().is_none() {
@@ -188,6 +188,7 @@ impl QueueState {
             && (self.is_contended || self.waiters.len() > 1);
         let block = if will_hand_off { settings.handoff.block() } else { 1 };
         let followers = self.followers(&waiter);
+        self.dispatcher.asks_since = Some(now);
         DispatcherStep::Attempt {
             waiter,
             block,

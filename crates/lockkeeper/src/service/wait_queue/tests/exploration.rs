@@ -16,7 +16,7 @@ use crate::engine::{
 };
 use crate::error::LossReason;
 use crate::service::hold::Hold;
-use crate::service::outage::FailureStreak;
+use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::state::{Admission, DispatcherPause, DispatcherStep};
 use crate::service::wait_queue::waiter::LocalWaiter;
 

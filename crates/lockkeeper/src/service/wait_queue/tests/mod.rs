@@ -23,7 +23,7 @@ use crate::object::options::Options;
 use crate::service::attempt::{Attempt, Request};
 use crate::service::executor::Executor;
 use crate::service::hold::Hold;
-use crate::service::outage::FailureStreak;
+use crate::service::retry::FailureStreak;
 use crate::service::waiting::Polling;
 use crate::service::{Core, Settings};
 

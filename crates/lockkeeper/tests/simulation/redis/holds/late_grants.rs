@@ -89,11 +89,8 @@ async fn a_try_never_gets_a_late_grant(layout: Layout) {
     let bed = Bed::new(layout);
     let client = bed.client();
     freeze_over_an_acquire(&client);
-    let (outcome, took) = timed(client.mutex("late").lease(Lease::fixed(LEASE)).try_lock()).await;
-    let error = outcome.unwrap_err();
-    assert!(error.is_retryable() && error.is_unreachable(), "{error:?}");
-    assert_eq!(took, trusted(LEASE));
-    sleep(FREEZE - took).await;
+    let guard = client.mutex("late").lease(Lease::fixed(LEASE)).try_lock().await;
+    has_a_lease_of_its_own(&bed, &guard.unwrap());
     bed.nothing_left().await;
 }
 

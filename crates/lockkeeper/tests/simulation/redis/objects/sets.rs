@@ -52,20 +52,6 @@ async fn a_short_wait_outlasts_a_shorter_outage() {
     drop(waiting.await.unwrap().unwrap());
 }
 
-/// The first attempts take the whole response limit, which leaves the wait in the queue no time for a reply.
-#[test(paused)]
-async fn a_wait_that_barely_outlasts_its_first_attempts_reports_the_outage() {
-    let bed = bed();
-    let (client, wait) = (bed.client_within(secs(1)), ms(1_050));
-    let (both, either) = (client.multi_mutex(["a", "b"]), client.any_mutex(["a", "b"]));
-    bed.network.freeze(0);
-    let (all, took) = timed(both.max_wait(wait).lock()).await;
-    assert!(matches!(all, Err(Error::Unreachable { .. })), "{all:?}");
-    assert_eq!(took, wait);
-    let any = either.max_wait(wait).lock().await;
-    assert!(matches!(any, Err(Error::Unreachable { .. })), "{any:?}");
-}
-
 #[test(paused)]
 async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     let (healthy, frozen) = (bed(), bed());

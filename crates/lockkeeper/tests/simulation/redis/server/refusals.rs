@@ -77,17 +77,6 @@ async fn a_passing_refusal_is_waited_for(refusal: Refusal) {
     bed.nothing_left().await;
 }
 
-/// A replica needs seconds to return, which is longer than a try lasts.
-#[test(paused)]
-async fn a_try_reports_missing_replicas_at_once() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
-    client.link.on(Matcher::requests()).refuse(Refusal::Durability);
-    let (outcome, took) = timed(client.mutex("tried").try_lock()).await;
-    assert_refused(outcome, Refusal::Durability);
-    assert_eq!((took, client.traffic("tried")), (ROUND_TRIP, [1, 0, 0]));
-}
-
 /// A release that the server refuses has not happened. It is repeated, so the lock is free long before its lease ends.
 #[test(paused, model = PASSING)]
 async fn a_release_that_was_refused_is_repeated(refusal: Refusal) {

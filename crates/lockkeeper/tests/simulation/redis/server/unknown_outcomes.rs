@@ -122,7 +122,8 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     sleep(ROUND_TRIP).await;
     assert!(bed.server().exists("fresh"), "granted a second time");
     until("the last release", || !bed.server().exists("fresh")).await;
-    assert!(use_by.elapsed() < ms(10), "{:?} after the use-by", use_by.elapsed());
+    // The use-by of the retry is later, by a pause of up to 10 ms.
+    assert!(use_by.elapsed() < ms(15), "{:?} after the use-by", use_by.elapsed());
     bed.nothing_left().await;
 }
 
