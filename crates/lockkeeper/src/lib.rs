@@ -95,6 +95,8 @@
 #[cfg(all(test, repository))]
 #[macro_use]
 extern crate lockkeeper_testkit;
+#[cfg(all(test, repository))]
+extern crate lockkeeper_testkit_core as core;
 
 pub mod guide;
 pub mod postgres;

@@ -58,7 +58,7 @@ fn a_fixed_lease_ends_the_command_without_any_notice() {
     let start = Instant::now();
     assert_eq!(stage.start(&["sleep", "300"]).code(), Some(79));
     assert!(start.elapsed() >= Duration::from_millis(400));
-    assert!(
+    assert_in_time!(
         start.elapsed() < Duration::from_secs(10),
         "TERM came only with KILL: {:?}",
         start.elapsed()

@@ -5,6 +5,7 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
+extern crate lockkeeper_testkit_core as core;
 
 mod guardian;
 mod loss;

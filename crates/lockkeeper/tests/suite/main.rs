@@ -2,6 +2,7 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
+extern crate lockkeeper_testkit_core as core;
 
 mod chaos;
 mod conformance;

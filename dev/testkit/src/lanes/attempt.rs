@@ -11,16 +11,35 @@ use std::thread;
 use super::Row;
 use super::gate::assert_servers_are_allowed;
 
-/// A failure whose message has one of these may show two holders or a falling token, which no stall excuses.
-///
-/// `Error::Busy` and `try_` are in the text of a failed assertion that a second caller is refused.
-const SIGNS_OF_DANGER: [&str; 6] = ["two hold", "overlap", "token", "guard {", "error::busy", "try_"];
+/// A panic whose message starts with this is marked as a timeout.
+pub const TIMEOUT_MARK: &str = "timed out: ";
 
-/// Counts the panics with such a sign on threads that tests have started. It is unknown which test that was.
+/// Like `assert!`, for an upper bound of a time. Its failure is marked as a timeout, so a stall makes it void.
+#[macro_export]
+macro_rules! assert_in_time {
+    ($bound:expr $(,)?) => {
+        $crate::assert_in_time!($bound, "{}", stringify!($bound))
+    };
+    ($bound:expr, $($message:tt)+) => {
+        assert!($bound, "{}{}", $crate::lanes::TIMEOUT_MARK, format!($($message)+))
+    };
+}
+
+/// Whether a panic has the mark, or comes from unwrapping the error of a timeout.
+fn is_timeout(message: &str) -> bool {
+    let Some(error) = message.strip_prefix("called `Result::unwrap()` on an `Err` value: ") else {
+        return message.starts_with(TIMEOUT_MARK);
+    };
+    error.starts_with("Elapsed")
+        || error.starts_with("TimedOut")
+        || error.starts_with("Unreachable") && error.contains("timed out after")
+}
+
+/// Counts the other panics on threads that tests have started. It is unknown which test that was.
 static STRAY_DANGERS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// On the thread of a test: whether it, or a task on it, has panicked with a sign of danger.
+    /// On the thread of a test: whether it, or a task on it, has panicked for another reason than a timeout.
     static OWN_DANGER: OnceCell<Arc<AtomicBool>> = const { OnceCell::new() };
     static SKIP_REASON: RefCell<Option<String>> = const { RefCell::new(None) };
     static PANIC_LOCATION: RefCell<String> = const { RefCell::new(String::new()) };
@@ -59,17 +78,16 @@ fn message_of(payload: &dyn Any) -> String {
     text.unwrap_or("a panic without a message").to_owned()
 }
 
-/// Records where each thread panicked last, and each sign of danger.
+/// Records where each thread panicked last, and each panic that is no timeout.
 ///
-/// A test's own message is not enough: a scope of threads, for example, replaces the message of a thread.
+/// A test's own message is not enough, because it may time out while it waits for a task that has found two holders.
 pub(super) fn record_panics() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         // The thread may be ending.
         let _ = PANIC_LOCATION.try_with(|last| last.replace(location));
-        let message = message_of(panic.payload()).to_lowercase();
-        if SIGNS_OF_DANGER.iter().any(|sign| message.contains(sign)) {
+        if !is_timeout(&message_of(panic.payload())) {
             match OWN_DANGER.try_with(|own| own.get().cloned()) {
                 Ok(Some(own)) => own.store(true, Ordering::SeqCst),
                 _ => drop(STRAY_DANGERS.fetch_add(1, Ordering::SeqCst)),

@@ -12,7 +12,8 @@
 //! | `#[test(worker)]` | none: other tests start the function as a process, with [`worker`] |
 //!
 //! An async function gets a runtime with one thread. The argument `paused` pauses its clock, and `multi_thread` gives
-//! it two worker threads.
+//! it two worker threads. The program also declares `extern crate lockkeeper_testkit_core as core;`, which gives each
+//! `#[tokio::test]` a row in [`Lane::Model`].
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -37,7 +38,7 @@ pub use inventory::submit;
 use tokio::runtime::Builder;
 
 pub(crate) use self::attempt::before_a_server_starts;
-pub use self::attempt::{panic_of, skip};
+pub use self::attempt::{TIMEOUT_MARK, panic_of, skip};
 pub use self::lane::Lane;
 pub use self::runner::main;
 

@@ -16,8 +16,8 @@ use super::{Lane, Row, WORKER_FLAG, Worker};
 
 /// Runs the tests of this program. It takes the arguments of Rust's own runner, and `--list` prints the table.
 ///
-/// A test on a real server that fails during a stall of the machine is void, and runs once more alone. That never
-/// applies if a panic in it, or in a thread or task, may show two holders or a falling token.
+/// A test on a real server that times out during a stall of the machine is void, and runs once more alone. That never
+/// applies if the test, or a thread or task, has also panicked for another reason.
 ///
 /// # Panics
 ///
@@ -30,13 +30,14 @@ pub fn main() -> ExitCode {
         (found.unwrap_or_else(|| panic!("there is no worker {path}")).body)();
         return ExitCode::SUCCESS;
     }
-    let mut selection = match Selection::read() {
-        Ok(selection) => selection,
-        Err(advice) => {
-            eprintln!("{advice}");
-            return ExitCode::from(2);
-        }
-    };
+    run_tests().unwrap_or_else(|advice| {
+        eprintln!("{advice}");
+        ExitCode::from(2)
+    })
+}
+
+fn run_tests() -> Result<ExitCode, String> {
+    let mut selection = Selection::read()?;
     record_panics();
     let run = Arc::new(Run {
         stalls: Stalls::witness(),
@@ -46,7 +47,7 @@ pub fn main() -> ExitCode {
     let (mut trials, mut left_out, mut widest) = (Vec::new(), BTreeMap::<Lane, usize>::new(), 1);
     for (index, (name, row)) in table().into_iter().enumerate() {
         let (lane, (slice, slices)) = (row.lane, selection.slice);
-        if !selection.matches(&name) {
+        if !selection.matches(&name, &row) {
             continue;
         }
         if !selection.lanes.contains(&lane) || lane == Lane::Long && index % slices != slice {
@@ -57,6 +58,7 @@ pub fn main() -> ExitCode {
         let run = Arc::clone(&run);
         trials.push(Trial::ignorable_test(name.clone(), move || run.test(&name, &row)).with_kind(lane.to_string()));
     }
+    selection.check(trials.len(), left_out.keys().next())?;
     if !left_out.is_empty() && !selection.arguments.list {
         let counts: Vec<_> = left_out
             .iter()
@@ -67,7 +69,7 @@ pub fn main() -> ExitCode {
     selection.arguments.test_threads.get_or_insert(widest);
     let conclusion = libtest_mimic::run(&selection.arguments, trials);
     run.print_times();
-    conclusion.exit_code()
+    Ok(conclusion.exit_code())
 }
 
 struct Run {

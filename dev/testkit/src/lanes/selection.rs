@@ -63,9 +63,32 @@ impl Selection {
         })
     }
 
-    pub(super) fn matches(&self, name: &str) -> bool {
-        let matches = |filter: &String| name == filter || !self.arguments.exact && name.contains(filter);
+    /// With `--exact`, a filter is the name of a row, with or without its lane, or the name of a case.
+    pub(super) fn matches(&self, name: &str, row: &Row) -> bool {
+        let listed = format!("[{}] {name}", row.lane);
+        let case = name.strip_suffix(&format!("::{}", row.label)).unwrap_or(name);
+        let matches = |filter: &String| {
+            [&*listed, name, case].contains(&filter.as_str()) || !self.arguments.exact && name.contains(filter)
+        };
         (self.filters.is_empty() || self.filters.iter().any(matches)) && !self.arguments.skip.iter().any(matches)
+    }
+
+    /// Refuses a run that would pass without running the test that it names, or that nextest cannot run.
+    ///
+    /// Cargo gives a filter to every test program, so a name that this program lacks is an error only under nextest.
+    pub(super) fn check(&self, chosen: usize, left_out: Option<&Lane>) -> Result<(), String> {
+        let is_nextest = env::var_os("NEXTEST").is_some();
+        if is_nextest && self.lanes != [Lane::Model] {
+            return Err("nextest can run only the lane model, because the others share servers: use ./test".to_owned());
+        }
+        if chosen > 0 || self.arguments.list || !self.arguments.exact {
+            return Ok(());
+        }
+        match left_out {
+            Some(lane) => Err(format!("this test is in another lane: use ./test --lanes {lane}")),
+            None if is_nextest => Err(format!("there is no test {:?}", self.filters)),
+            None => Ok(()),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
+extern crate lockkeeper_testkit_core as core;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,6 +25,11 @@ fn numbered(number: i32) {
 #[test(model = [0_u64, 1, 200])]
 fn lasting(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
+}
+
+#[tokio::test]
+async fn of_tokio() {
+    println!("\nran 14");
 }
 
 #[test]
@@ -59,10 +65,11 @@ async fn obeys(_lane: &str) {
     };
     let message = message.to_owned();
     match place {
-        "thread" => thread::scope(|scope| drop(scope.spawn(|| panic!("{message}")))),
-        "task" => assert!(tokio::spawn(async move { panic!("{message}") }).await.is_ok()),
+        "thread" => drop(thread::spawn(move || panic!("{message}")).join()),
+        "task" => drop(tokio::spawn(async move { panic!("{message}") }).await),
         _ => panic!("{message}"),
     }
+    panic!("{}no result from the {place}", lanes::TIMEOUT_MARK);
 }
 
 /// Outlasts the first attempt of [`obeys`].

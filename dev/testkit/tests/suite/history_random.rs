@@ -195,7 +195,7 @@ fn a_million_holds_are_judged_in_seconds() {
     let history = History::from_entries(holds);
     let start = std::time::Instant::now();
     let faults = history.faults();
-    assert!(start.elapsed() < std::time::Duration::from_secs(30));
+    assert_in_time!(start.elapsed() < std::time::Duration::from_secs(30));
     assert!(
         matches!(faults.as_slice(), [Fault::Overlap(pair)] if pair.1.number == 500_010),
         "{}",

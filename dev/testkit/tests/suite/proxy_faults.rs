@@ -81,7 +81,7 @@ async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
         }
         let _: Vec<i64> = pipeline.query_async(&mut connection).await.unwrap();
         assert!(start.elapsed() >= delay);
-        assert!(start.elapsed() < delay * 50 / 2, "{:?}", start.elapsed());
+        assert_in_time!(start.elapsed() < delay * 50 / 2, "{:?}", start.elapsed());
         assert_eq!(rule.times_fired(), 50);
         rule.remove();
     }

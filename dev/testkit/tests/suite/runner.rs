@@ -90,6 +90,30 @@ fn filters_choose_among_the_rows_of_the_lanes() {
 }
 
 #[test]
+fn each_listed_name_runs_its_row_and_the_name_of_a_case_runs_all() {
+    let list = expect(0, "--list --format terse numbered of_tokio");
+    let names = Vec::from_iter(list.lines().filter_map(|line| line.strip_suffix(": test")));
+    assert_eq!(names.len(), 3, "{list}");
+    for name in names {
+        let printed = planted("--exact").arg(name).output().unwrap().stdout;
+        assert!(String::from_utf8(printed).unwrap().contains("ok. 1 passed"), "{name}");
+    }
+    assert_eq!(rows("--exact numbered"), [1, 2]);
+}
+
+#[test]
+fn a_run_that_cannot_run_its_test_is_refused() {
+    expect(2, "--exact numbered::3");
+    expect(2, "NEXTEST=1 --exact nonsense");
+    expect(2, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
+}
+
+#[test]
+fn a_test_with_the_attribute_of_tokio_runs() {
+    assert_eq!(rows("of_tokio"), [14]);
+}
+
+#[test]
 fn an_unknown_lane_or_slice_is_refused() {
     for variable in ["LANES=modle", "LANES=", "SLICE=0/3", "SLICE=4/3", "SLICE=2"] {
         assert_eq!(expect(2, &format!("LOCKKEEPER_{variable} numbered")), "");
@@ -187,15 +211,15 @@ async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
     }
 }
 
-#[test(model = ["test", "thread"])]
-async fn a_failure_during_a_stall_is_void_and_runs_once_more_alone(place: &str) {
-    let fate = fate("wire", true, [&format!("{place}: no reply"), "pass"]).await;
+#[test(model = ["timed out: no reply", "called `Result::unwrap()` on an `Err` value: Elapsed(())"])]
+async fn a_timeout_during_a_stall_is_void_and_runs_once_more_alone(message: &str) {
+    let fate = fate("wire", true, [&format!("test: {message}"), "pass"]).await;
     assert_eq!((fate.attempts, fate.voids, fate.has_passed), (2, 1, true));
 }
 
 #[test]
 async fn a_second_failure_is_red_even_during_a_stall() {
-    let fate = fate("wire", true, ["test: no reply"; 2]).await;
+    let fate = fate("wire", true, ["test: timed out: no reply"; 2]).await;
     assert_eq!((fate.attempts, fate.voids, fate.has_passed), (2, 1, false));
 }
 
@@ -209,7 +233,7 @@ async fn a_pass_during_a_stall_counts() {
 async fn a_failure_without_a_stall_is_red() {
     // The machine may really stall in some of these runs.
     for _ in 0..10 {
-        if fate("wire", false, ["test: no reply", "pass"]).await == RED_AT_ONCE {
+        if fate("wire", false, ["test: timed out: no reply", "pass"]).await == RED_AT_ONCE {
             return;
         }
     }
@@ -218,10 +242,13 @@ async fn a_failure_without_a_stall_is_red() {
 
 #[test]
 async fn a_failure_in_the_model_lane_is_never_void() {
-    assert_eq!(fate("model", true, ["test: no reply", "pass"]).await, RED_AT_ONCE);
+    assert_eq!(
+        fate("model", true, ["test: timed out: no reply", "pass"]).await,
+        RED_AT_ONCE
+    );
 }
 
-#[test(model = ["test: Two holders", "test: the token fell", "thread: two holders", "task: two holders"])]
-async fn a_sign_of_danger_is_never_void(order: &str) {
+#[test(model = ["test: 7 != 8", "test: oversold, and timed out: twice", "thread: 7 != 8", "task: 7 != 8"])]
+async fn a_failure_without_the_mark_of_a_timeout_is_never_void(order: &str) {
     assert_eq!(fate("wire", true, [order, "pass"]).await, RED_AT_ONCE);
 }

@@ -51,7 +51,10 @@ fn a_blocking_wait_returns_the_state_or_reports_the_last_one() {
     };
     assert_eq!(block_until("the third check", Duration::from_secs(30), third), 3);
     let text = panic_of(|| block_until("five apples", Duration::from_millis(20), || Err::<(), _>("3 apples")));
-    assert_eq!(text, "waited 20ms for five apples: last seen Err(\"3 apples\")");
+    assert_eq!(
+        text,
+        "timed out: waited 20ms for five apples: last seen Err(\"3 apples\")"
+    );
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     let killed = Instant::now();
     first.signal(Signal::SIGKILL);
     let second = second.started();
-    assert!(killed.elapsed() < Duration::from_secs(10), "{:?}", killed.elapsed());
+    assert_in_time!(killed.elapsed() < Duration::from_secs(10), "{:?}", killed.elapsed());
     assert_eq!(show(&server, "jobs")["holders"][0]["candidate"], "two");
     second.signal(Signal::SIGTERM);
     assert_eq!(second.ended().0.code(), Some(143));

@@ -42,7 +42,7 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
     for (waiter, (options, names)) in waiters.into_iter().zip(cases) {
         let (status, printed) = waiter.ended();
         let took = started.elapsed();
-        assert!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
+        assert_in_time!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
         assert!(matches!(status.code(), Some(69 | 75)), "{status:?}: {printed}");
         // At most three lines: the report of the wait, the error, and the warning about the incomplete clean-up.
         assert!(printed.contains("expires"), "{options:?} {names:?}: {printed}");
@@ -92,7 +92,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
         |options| {
             for (wait, limit) in [("0", 2), ("500ms", 1)] {
                 let (took, output) = try_run(wait, options);
-                assert!(took < Duration::from_secs(limit) + LEEWAY, "{took:?}: {output:?}");
+                assert_in_time!(took < Duration::from_secs(limit) + LEEWAY, "{took:?}: {output:?}");
             }
         },
     );
@@ -100,9 +100,9 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     proxy.clear();
     let _hole = proxy.on(Matcher::any()).black_hole();
     let (took, output) = try_run("3s", &[]);
-    assert!(took < Duration::from_millis(4_500), "{took:?}: {output:?}");
+    assert_in_time!(took < Duration::from_millis(4_500), "{took:?}: {output:?}");
     let (took, output) = try_run("100ms", &[]);
-    assert!(took < Duration::from_millis(1_500), "{took:?}: {output:?}");
+    assert_in_time!(took < Duration::from_millis(1_500), "{took:?}: {output:?}");
 }
 
 #[test(long)]
@@ -115,7 +115,7 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     let started = Instant::now();
     let output = lockkeeper(&server).env("LD_PRELOAD", library).args(words).output();
     // The first connection may still acquire the lock. Its release then has five seconds.
-    assert!(started.elapsed() < Duration::from_secs(7) + LEEWAY, "{output:?}");
+    assert_in_time!(started.elapsed() < Duration::from_secs(7) + LEEWAY, "{output:?}");
     assert!(matches!(code(&output.unwrap()), 0 | 69 | 75));
 }
 

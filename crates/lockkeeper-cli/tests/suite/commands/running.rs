@@ -138,7 +138,7 @@ fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     server.thaw();
     assert_eq!(status.code(), Some(79), "{text}");
     // The program does not spend its five-second release timeout on a lock that has expired.
-    assert!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
+    assert_in_time!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
 }
 
 #[test(wire)]

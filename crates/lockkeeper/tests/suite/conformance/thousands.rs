@@ -30,7 +30,7 @@ async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, re
     relay.hold();
     let began = Instant::now();
     let report = keeper.close_within(limit).await;
-    assert!(began.elapsed() < limit + allowance, "{:?}", began.elapsed());
+    assert_in_time!(began.elapsed() < limit + allowance, "{:?}", began.elapsed());
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (0, count));
 
     relay.release();

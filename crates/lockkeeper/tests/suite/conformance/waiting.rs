@@ -35,7 +35,7 @@ async fn a_waiter_follows_a_release_without_delay(stage: Stage) {
         let released = Instant::now();
         guard.unlock().await.unwrap();
         let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
-        assert!(released.elapsed() <= latest, "{:?}", released.elapsed());
+        assert_in_time!(released.elapsed() <= latest, "{:?}", released.elapsed());
         guard.unlock().await.unwrap();
     }
 }

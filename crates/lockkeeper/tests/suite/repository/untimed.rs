@@ -165,17 +165,3 @@ fn each_kind_of_timed_line_is_found() {
         assert_eq!(count("stores", line), 0, "{line}");
     }
 }
-
-/// The kit's runner would never see such a test, and the packaged library would fail to build its tests.
-#[test]
-fn every_test_reaches_the_runner() {
-    for file in PROGRAMS.iter().flat_map(|program| sources(&root().join(program))) {
-        for line in fs::read_to_string(&file).unwrap().lines().map(str::trim_start) {
-            let advice = "use the kit's #[test], and #[cfg(all(test, repository))]";
-            let is_lost = ["#[tokio::test", "#[cfg(test)]", "#[cfg_attr(test,"]
-                .iter()
-                .any(|start| line.starts_with(start));
-            assert!(!is_lost, "{}: {advice}", file.display());
-        }
-    }
-}

@@ -251,7 +251,7 @@ async fn work_without_progress_blocks_no_other_work() {
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
     tokio::time::advance(60 * SECOND).await;
     engine.settle();
-    assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
+    assert_in_time!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
     assert_eq!(renewing.renewals().len(), 6);
     assert!(stuck.1.load(Ordering::Relaxed) >= 1);
 }

@@ -111,7 +111,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     changed(channel, seen).await;
     wait_until("the channel to be doubted", PATIENCE, async || !channel.is_live()).await;
     // The first interval has had traffic, the second ends with a ping, and the third without its reply.
-    assert!(began.elapsed() < PING_INTERVAL * 5, "{:?}", began.elapsed());
+    assert_in_time!(began.elapsed() < PING_INTERVAL * 5, "{:?}", began.elapsed());
     hole.remove();
     live(channel).await;
     is_delivered(&stage, channel).await;

@@ -34,7 +34,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         let limit = Duration::from_millis(150);
         let began = Instant::now();
         let outcome = acquire_within(&stage, &acquire, limit).await;
-        assert!(began.elapsed() < LIMIT);
+        assert_in_time!(began.elapsed() < LIMIT);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let use_by = acquire.requests.open_until();
         assert!(use_by > 0, "the request is still in flight");
@@ -132,13 +132,13 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
         }
     })
     .await;
-    assert!(began.elapsed() < Duration::from_secs(2), "at once, not after the limit");
+    assert_in_time!(began.elapsed() < Duration::from_secs(2), "at once, not after the limit");
     // A short limit also holds during the reconnect backoff.
     for _ in 0..20 {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target, &owner), Duration::from_millis(50)).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
-        assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
+        assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
     stage.server.restart_empty();
     wait_until("a grant", PATIENCE, async || {
@@ -188,7 +188,7 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
         unanswered += 1;
         // From now on, only connections that are already black-holed fail.
         hole.remove();
-        assert!(began.elapsed() < PATIENCE, "the connection is never replaced");
+        assert_in_time!(began.elapsed() < PATIENCE, "the connection is never replaced");
     }
     assert!((1..=2).contains(&unanswered), "{unanswered}");
 }
@@ -203,7 +203,7 @@ async fn the_limit_covers_connecting_too() {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), limit).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
-        assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
+        assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
     stage.server.thaw();
     wait_until("a grant", PATIENCE, async || {

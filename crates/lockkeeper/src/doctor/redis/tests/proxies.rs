@@ -116,6 +116,6 @@ async fn a_server_that_falls_silent_is_unreachable() {
     let began = std::time::Instant::now();
     let result = crate::Keeper::builder().diagnose(&proxy.url(), None).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
-    assert!(began.elapsed() < Duration::from_secs(6));
+    assert_in_time!(began.elapsed() < Duration::from_secs(6));
     drop(silent);
 }

@@ -78,7 +78,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let wait = Duration::from_millis(300);
     let error = keeper.mutex(&name).max_wait(wait).lock().await.unwrap_err();
     assert!(!error.is_contention(), "{error:?}");
-    assert!(started.elapsed() < wait + Duration::from_secs(2));
+    assert_in_time!(started.elapsed() < wait + Duration::from_secs(2));
     cluster.takes_over(0).await;
     let guard = soon("the lock on the new master", async {
         loop {

@@ -33,7 +33,7 @@ async fn a_killed_leader_costs_its_lease() {
         assert!(Some(leader.term) > last, "{leader:?} after {last:?}");
         if let Some(killed) = killed {
             let gap = Instant::now() - killed;
-            assert!(gap < lease + Duration::from_secs(2), "{gap:?}");
+            assert_in_time!(gap < lease + Duration::from_secs(2), "{gap:?}");
         }
         last = Some(leader.term);
         let number: usize = leader.candidate.strip_prefix("node-").unwrap().parse().unwrap();

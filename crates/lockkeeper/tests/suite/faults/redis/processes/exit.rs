@@ -71,7 +71,7 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
         worker.0.kill().unwrap();
         let killed = Instant::now();
         let next = soon("the lock of a killed process", waiting).await.unwrap().unwrap();
-        assert!(
+        assert_in_time!(
             killed.elapsed() < LEASE + Duration::from_secs(1),
             "{:?}",
             killed.elapsed()

@@ -70,7 +70,7 @@ async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
     } else {
         dropping.await;
     }
-    assert!(began.elapsed() < SOON);
+    assert_in_time!(began.elapsed() < SOON);
     bed.server().thaw();
     until("the release", async || !bed.is_locked("a").await).await;
 }

@@ -150,7 +150,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
         written = granted(&group, 0).await;
     }
     assert!(checks > 0, "it never took itself for a master");
-    assert!(returned.elapsed() < SOON, "it stays a master for ever");
+    assert_in_time!(returned.elapsed() < SOON, "it stays a master for ever");
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
     taken.unlock().await.unwrap();
@@ -286,7 +286,7 @@ async fn a_master_without_its_replicas_stops_granting() {
     })
     .await;
     // The server measures the lag in whole seconds, once a second.
-    assert!(cut.elapsed() < ms(5_000), "{:?}", cut.elapsed());
+    assert_in_time!(cut.elapsed() < ms(5_000), "{:?}", cut.elapsed());
     let error = keeper.mutex("late").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
 }

@@ -247,7 +247,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
     assert_eq!(guard.state(), HoldState::Doubtful, "time is still left");
     let reason = soon("the loss", guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
-    assert!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
+    assert_in_time!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
     let waiting = locking(&bed.mutex(&other, "paused"));
     sleep(ms(200)).await;
     assert!(!waiting.is_finished());

@@ -169,7 +169,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up() {
                 killed += bed.ask::<u64>(cmd("CLIENT").arg("KILL").arg("TYPE").arg("pubsub")).await;
             }
         }
-        assert!(started.elapsed() < SOON, "a wake-up was lost");
+        assert_in_time!(started.elapsed() < SOON, "a wake-up was lost");
     }
     assert!(killed > 0, "nobody was killed: nothing was tried");
     bed.nothing_is_left_of("killed").await;

@@ -30,7 +30,7 @@ async fn a_failed_subscription_does_not_poison_the_name() {
     for wait in waiting {
         soon("a turn for everybody", wait).await.unwrap().unwrap();
     }
-    assert!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
+    assert_in_time!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
     bed.nothing_is_left_of("poison").await;
 }
 

@@ -102,7 +102,7 @@ async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output =
     let silent = silence(bed);
     let started = Instant::now();
     let outcome = soon(what, call).await;
-    assert!(started.elapsed() < ms(2_000), "{what}: {:?}", started.elapsed());
+    assert_in_time!(started.elapsed() < ms(2_000), "{what}: {:?}", started.elapsed());
     silent.fired().await;
     outcome
 }
