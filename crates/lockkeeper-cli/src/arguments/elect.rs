@@ -17,7 +17,7 @@ fn long_help() -> String {
 
 /// `lockkeeper elect`.
 #[derive(Debug, Args)]
-#[command(after_long_help = long_help(), after_help = crate::exit::TABLE)]
+#[command(after_long_help = long_help())]
 pub struct ElectArguments {
     /// The server to connect to.
     #[command(flatten)]

@@ -93,9 +93,12 @@ fn long_help() -> String {
     format!("{RUN_NOTES}\n\n{}", crate::exit::TABLE)
 }
 
-/// The arguments that `run -h` shows, each with a text that fits its line.
-const SHORT_HELP: [(&str, &str); 9] = [
+/// The arguments that `run -h` and `elect -h` show, each with a text that fits its line.
+const SHORT_HELP: [(&str, &str); 12] = [
     ("names", "The lock's name; several are acquired together"),
+    ("name", "The election's name"),
+    ("candidate", "The name that observers see [default: HOST:PID]"),
+    ("once", "Exit after the first term"),
     ("command", "The command and its arguments"),
     ("url", "The server's URL"),
     ("wait", "Give up after this time; 0 tries once"),
@@ -106,12 +109,12 @@ const SHORT_HELP: [(&str, &str); 9] = [
     ("verbose", "Report each stage on standard error"),
 ];
 
-/// Makes `run -h` fit a screen of 80 columns and 24 lines. `--help` and other subcommands stay as they are.
+/// Makes `run -h` and `elect -h` fit a screen of 80 columns and 24 lines. `--help` stays as it is.
 pub(super) fn with_short_help(command: Command) -> Command {
-    if command.get_name() != "run" {
+    if !matches!(command.get_name(), "run" | "elect") {
         return command;
     }
-    let example = first_example("run").unwrap_or_default();
+    let example = first_example(command.get_name()).unwrap_or_default();
     let end = format!("Examples:\n{example}\n\n'--help' has more options, more examples and the exit codes.");
     command.after_help(end).mut_args(|argument| {
         let long = argument.get_long_help().or(argument.get_help()).cloned();

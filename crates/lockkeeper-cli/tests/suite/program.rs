@@ -218,11 +218,11 @@ fn a_common_mistake_gets_a_tip() {
     }
 }
 
-#[test]
-fn the_short_help_of_run_fits_one_screen() {
+#[test(model = [("run", "--wait"), ("elect", "--once")])]
+fn the_short_help_fits_one_screen((subcommand, option): (&str, &str)) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    let output = program.args(["run", "-h"]).env("COLUMNS", "80").output();
+    let output = program.args([subcommand, "-h"]).env("COLUMNS", "80").output();
     let help = text(&output.expect("the program").stdout);
-    assert!(help.lines().count() <= 24 && help.contains("--wait"), "{help}");
+    assert!(help.lines().count() <= 24 && help.contains(option), "{help}");
     assert!(text(&lockkeeper(&["run", "--help"]).stdout).contains("--max-hold"));
 }
