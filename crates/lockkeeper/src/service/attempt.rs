@@ -356,7 +356,7 @@ fn may_find_own_grant(error: &StepError) -> bool {
 }
 
 #[cfg(all(test, repository))]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::backend::embedded::EmbeddedEngine;
     use crate::backend::embedded::tests::Foreign;
@@ -364,8 +364,25 @@ mod tests {
     use crate::base::name::Name;
     use crate::base::process::ProcessId;
     use crate::engine::MUTEX;
-    use crate::object::options::Options;
     use crate::service::executor::Executor;
+
+    /// A request for the default lease.
+    pub(crate) fn request(budget: Budget) -> Request {
+        let spec = HoldSpec {
+            terms: Lease::default().terms(None).unwrap(),
+            max_hold: None,
+            candidate: None,
+            permits: 1,
+            total_permits: None,
+            period: Duration::ZERO,
+        };
+        Request {
+            spec,
+            polling: None,
+            budget,
+            will_wait: budget != Budget::Try,
+        }
+    }
 
     #[test(paused)]
     async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
@@ -378,7 +395,7 @@ mod tests {
             Settings::default(),
         );
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
-        let request = Options::default().waiting().unwrap();
+        let request = request(Budget::Unlimited);
         let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
         let patience = Patience::until(Moment::MAX, core.now());
         holder.run_in_turn(&core, RequestClass::Waiter, patience).await;

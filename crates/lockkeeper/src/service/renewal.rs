@@ -384,8 +384,8 @@ mod tests {
     use crate::base::name::Name;
     use crate::base::process::ProcessId;
     use crate::engine::{MUTEX, Target};
-    use crate::object::options::Options;
-    use crate::service::attempt::Attempt;
+    use crate::service::attempt::tests::request;
+    use crate::service::attempt::{Attempt, Budget};
     use crate::service::executor::Executor;
     use crate::service::{Core, Settings};
 
@@ -406,7 +406,7 @@ mod tests {
     /// Adds a hold with the default lease, which is due 10 s after `since`.
     fn add(core: &Core, since: Moment) -> Arc<Hold> {
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
-        let attempt = Arc::new(Attempt::new(core, &target, &Options::default().trying().unwrap(), 1));
+        let attempt = Arc::new(Attempt::new(core, &target, &request(Budget::Try), 1));
         let hold = Arc::new(Hold::new(attempt.grant(since, 1, 1), Arc::clone(&core.meters)));
         core.renewal.add(&hold);
         hold
