@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::WaitQueue;
+use super::revocation::Revocation;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::limits::{NO_REPLY_AFTER, Patience};
@@ -138,7 +139,7 @@ impl GuardInner {
 impl Drop for GuardInner {
     fn drop(&mut self) {
         if self.unlock_locally() == Ok(None) {
-            self.queue.release_in_background(&self.hold);
+            self.queue.release_dropped(&self.hold);
         }
     }
 }
@@ -197,7 +198,7 @@ impl WaitQueue {
         let answer = answer?;
         self.released(Some(answer.reply));
         if answer.open_for.is_some() {
-            self.revoke_released(hold, &answer);
+            Revocation::of_hold(self, hold).follow(&answer);
         }
         Ok(answer.reply)
     }
