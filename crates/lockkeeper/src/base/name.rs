@@ -116,7 +116,9 @@ impl Name {
         if self.has_tag() {
             key.push_str(&self.stored);
         } else {
-            key.extend(["{", &self.stored, "}"]);
+            key.push('{');
+            key.push_str(&self.stored);
+            key.push('}');
         }
         key
     }

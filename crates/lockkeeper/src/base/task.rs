@@ -2,7 +2,10 @@
 //!
 //! Tokio compiles its task code once for each type of future, so every task is spawned as the same boxed type.
 
-use futures_util::future::BoxFuture;
+use std::pin::Pin;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, maybe_done};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -22,4 +25,21 @@ pub(crate) fn run_on<T: Send + 'static>(
     let (sender, receiver) = oneshot::channel();
     spawn(runtime, async move { drop(sender.send(work.await)) });
     receiver
+}
+
+/// Runs the futures at the same time, and returns their results in order.
+///
+/// `futures_util::future::join_all` does the same, but is compiled once for each type of future.
+pub(crate) fn join_all<'a, T: Send + 'a>(
+    futures: impl IntoIterator<Item: Future<Output = T> + Send + 'a>,
+) -> BoxFuture<'a, Vec<T>> {
+    let mut futures = Vec::from_iter(futures.into_iter().map(|future| maybe_done(future.boxed())));
+    Box::pin(async move {
+        run_all(futures.iter_mut().map(|future| future.boxed()).collect()).await;
+        Vec::from_iter(futures.iter_mut().filter_map(|future| Pin::new(future).take_output()))
+    })
+}
+
+fn run_all(futures: Vec<BoxFuture<'_, ()>>) -> BoxFuture<'_, Vec<()>> {
+    futures_util::future::join_all(futures).boxed()
 }

@@ -1,5 +1,6 @@
 //! Reads many mutexes, to find the free ones.
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 
@@ -40,6 +41,13 @@ pub(crate) fn peek_in_batches<'a, F>(
 where
     F: Future<Output = Result<Vec<Option<Occupied>>, StepError>> + Send + 'a,
 {
+    peek_boxed(names, size, Box::new(move |batch| read(batch).boxed()))
+}
+
+type BatchRead<'a> = dyn Fn(&'a [Name]) -> BoxFuture<'a, Result<Vec<Option<Occupied>>, StepError>> + Send + 'a;
+
+/// The part of [`peek_in_batches`] that is compiled once for all engines.
+fn peek_boxed<'a>(names: &'a [Name], size: usize, read: Box<BatchRead<'a>>) -> Peeks<'a> {
     let batches = (0..names.len()).step_by(size).map(move |start| {
         let indices = start..names.len().min(start + size);
         read(&names[indices.clone()]).map(move |found| {

@@ -19,6 +19,7 @@ impl Keeper {
     ///
     /// # Errors
     /// [`Error::Invalid`] on a thread that runs async tasks.
+    #[inline]
     pub fn blocking_close(&self, limit: Duration) -> Result<CloseReport, Error> {
         block_on(&self.core, self.close_within(limit))
     }

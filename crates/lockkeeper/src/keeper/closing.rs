@@ -90,6 +90,7 @@ impl Keeper {
         self.shut_down(limit).await
     }
 
+    #[inline]
     fn shut_down(&self, limit: Duration) -> BoxFuture<'_, CloseReport> {
         Box::pin(async move {
             let core = &self.core;

@@ -82,6 +82,7 @@ impl Keeper {
         self.end_hold_of(self.core.name(name.as_ref())?, owner).await
     }
 
+    #[inline]
     fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             let found = self.read_name(&name).await?;
@@ -114,6 +115,7 @@ impl Keeper {
         })
     }
 
+    #[inline]
     fn end_hold_of<'a>(&'a self, name: Name, owner: &'a str) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             let found = self.read_name(&name).await?;

@@ -60,10 +60,12 @@ impl Keeper {
         self.check_holders(holders).await;
     }
 
+    #[inline]
     fn check_holders<'a>(&'a self, holders: Vec<&'a mut Holder>) -> BoxFuture<'a, ()> {
         Box::pin(self.core.check_connections(holders))
     }
 
+    #[inline]
     pub(super) fn inspect_name(&self, name: Name) -> BoxFuture<'_, Result<Inspection, Error>> {
         Box::pin(async move {
             let mut found = self.read_name(&name).await?;

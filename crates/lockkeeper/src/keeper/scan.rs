@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::Keeper;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::random::HashSet;
+use crate::base::task::join_all;
 use crate::engine::{Cursor, Inspection};
 use crate::error::Error;
 
@@ -136,6 +137,7 @@ impl Scan {
     }
 
     /// Inspects the next batch of listed names.
+    #[inline]
     fn inspect_batch(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let count = self.names.len().min(MAX_CONCURRENT_INSPECTIONS);
@@ -152,6 +154,7 @@ impl Scan {
     }
 
     /// Lists the next page of names.
+    #[inline]
     fn list_page(&mut self, cursor: Cursor) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let core = &self.keeper.core;

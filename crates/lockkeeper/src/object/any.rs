@@ -137,6 +137,7 @@ impl AnyMutex {
         self.acquire(Budget::Try).await
     }
 
+    #[inline]
     fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MutexGuard, Error>> {
         Box::pin(async move {
             let (queues, request) = (self.queues.clone()?, self.options.request(budget)?);

@@ -149,6 +149,7 @@ impl Barrier {
         self.wait_without_action().await
     }
 
+    #[inline]
     fn wait_without_action(&self) -> BoxFuture<'_, Result<BarrierRound, Error>> {
         Box::pin(async move {
             let seat = match self.arrive(false)?.wait(self.limit).await? {
@@ -247,6 +248,7 @@ impl Barrier {
         self.parties
     }
 
+    #[inline]
     fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
         let queue = self.queue.get()?;
         let lease = Lease::renewed(self.lease).terms(None)?;

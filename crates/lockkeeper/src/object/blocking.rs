@@ -56,6 +56,7 @@ impl Mutex {
     /// assert_eq!(outer.token(), inner.token());
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```
+    #[inline]
     pub fn blocking_lock(&self) -> Result<BlockingGuard, Error> {
         BlockingGuard::enter(WantedLock::Mutex(self), Options::waiting, MutexGuard)
     }
@@ -64,6 +65,7 @@ impl Mutex {
     ///
     /// # Errors
     /// [`Error::Busy`] if the lock is held, and the other errors of [`blocking_lock`](Self::blocking_lock).
+    #[inline]
     pub fn blocking_try_lock(&self) -> Result<BlockingGuard, Error> {
         BlockingGuard::enter(WantedLock::Mutex(self), Options::trying, MutexGuard)
     }
@@ -83,6 +85,7 @@ impl RwLock {
     /// let inner = prices.blocking_read()?; // the same thread: no waiting, no round trip
     /// # drop((inner, writer)); Ok::<(), lockkeeper::Error>(())
     /// ```
+    #[inline]
     pub fn blocking_read(&self) -> Result<BlockingGuard<RwLockReadGuard>, Error> {
         BlockingGuard::enter(WantedLock::Read(self), Options::waiting, RwLockReadGuard)
     }
@@ -91,6 +94,7 @@ impl RwLock {
     ///
     /// # Errors
     /// [`Error::Busy`] as for [`try_read`](Self::try_read), and the other errors of `blocking_read`.
+    #[inline]
     pub fn blocking_try_read(&self) -> Result<BlockingGuard<RwLockReadGuard>, Error> {
         BlockingGuard::enter(WantedLock::Read(self), Options::trying, RwLockReadGuard)
     }
@@ -99,6 +103,7 @@ impl RwLock {
     ///
     /// # Errors
     /// The errors of [`Scope::write`], and [`Error::Invalid`] on a thread that runs async tasks.
+    #[inline]
     pub fn blocking_write(&self) -> Result<BlockingGuard<RwLockWriteGuard>, Error> {
         BlockingGuard::enter(WantedLock::Write(self), Options::waiting, RwLockWriteGuard)
     }
@@ -107,6 +112,7 @@ impl RwLock {
     ///
     /// # Errors
     /// [`Error::Busy`] as for [`try_write`](Self::try_write), and the other errors of `blocking_write`.
+    #[inline]
     pub fn blocking_try_write(&self) -> Result<BlockingGuard<RwLockWriteGuard>, Error> {
         BlockingGuard::enter(WantedLock::Write(self), Options::trying, RwLockWriteGuard)
     }
@@ -170,6 +176,7 @@ impl BlockingGuard<RwLockReadGuard> {
     ///
     /// # Errors
     /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and keeps the read lock.
+    #[inline]
     pub fn try_upgrade(self) -> Result<BlockingGuard<RwLockWriteGuard>, (Self, Error)> {
         let core = Arc::clone(self.guard.0.core());
         match block_on_with(&core, self.guard, RwLockReadGuard::try_upgrade) {
@@ -185,6 +192,7 @@ impl BlockingGuard<RwLockWriteGuard> {
     /// # Errors
     /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and releases the lock in the
     /// background.
+    #[inline]
     pub fn downgrade(self) -> Result<BlockingGuard<RwLockReadGuard>, Error> {
         let core = Arc::clone(self.guard.0.core());
         let reader = block_on(&core, self.guard.downgrade())??;

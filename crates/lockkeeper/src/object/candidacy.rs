@@ -51,6 +51,7 @@ pub struct Candidacy {
 }
 
 impl Candidacy {
+    #[inline]
     pub(super) fn start(queue: &Arc<WaitQueue>, request: Request) -> Self {
         let campaign = Arc::new(Campaign {
             queue: Arc::clone(queue),

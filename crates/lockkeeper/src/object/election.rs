@@ -112,6 +112,7 @@ impl Election {
     /// # Errors
     /// [`Error::Invalid`] for the name, the candidate or the lease, [`Error::Unsupported`] on a quorum, and
     /// [`Error::Closed`]. The candidacy retries after all errors of the server.
+    #[inline]
     pub fn stand(&self) -> Result<Candidacy, Error> {
         let (request, queue) = (self.options.request(Budget::of_wait(None))?, self.checked_queue()?);
         queue.core.check(&queue.target)?;
@@ -174,6 +175,7 @@ impl Election {
         }
     }
 
+    #[inline]
     fn acquire(&self, request: Request) -> BoxFuture<'_, Result<MutexGuard, Error>> {
         Box::pin(async move { Ok(MutexGuard(self.checked_queue()?.acquire(&request).await?)) })
     }
@@ -205,6 +207,7 @@ struct ObservedTerm {
 }
 
 /// Reads the current term, retrying for up to `unreachable_after` if the server does not reply.
+#[inline]
 fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>, Error>> {
     Box::pin(async move {
         let (core, target) = (&queue.core, &queue.target);
@@ -285,6 +288,7 @@ impl Observation {
         self.next_change().await
     }
 
+    #[inline]
     fn next_change(&mut self) -> BoxFuture<'_, Result<Option<Leader>, Error>> {
         Box::pin(async move {
             let (watch, queue) = self.watch.as_mut().map_err(|error| error.clone())?;

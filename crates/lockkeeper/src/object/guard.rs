@@ -65,6 +65,7 @@ pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) ->
 }
 
 /// Extends the lease to at least `duration` from now.
+#[inline]
 pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
         let terms = Lease::fixed(duration).terms(inner.hold.spec().terms.margin)?;

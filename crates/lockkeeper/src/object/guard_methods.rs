@@ -61,6 +61,7 @@ macro_rules! hold_methods {
             /// Completes when the hold is lost, at the deadline at the latest.
             ///
             /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
+            #[inline]
             pub fn lost(&self) -> impl Future<Output = $crate::LossReason> + Send + use<> {
                 self.handle().lost()
             }

@@ -199,6 +199,7 @@ impl JobLock {
         self.acquire().await
     }
 
+    #[inline]
     fn acquire(&self) -> BoxFuture<'_, Result<JobRun, Error>> {
         Box::pin(async move {
             if self.options.period > MAX_COOLDOWN {

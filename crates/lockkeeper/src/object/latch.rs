@@ -171,6 +171,7 @@ impl CountDownLatch {
         self.wait_within(self.limit).await
     }
 
+    #[inline]
     fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
         Box::pin(async move {
             let WaitQueue { core, target, .. } = &**self.queue.get()?;

@@ -184,6 +184,7 @@ impl MultiLock {
         self.acquire(Budget::Try).await
     }
 
+    #[inline]
     fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MultiLockGuard, Error>> {
         Box::pin(async move {
             let guards = acquire_all(&self.checked(budget)?, budget).await?;

@@ -158,6 +158,7 @@ impl QueueRef {
     }
 
     /// Performs an operation on the object; see [`operate`]. `doing` describes it in an error.
+    #[inline]
     pub(super) fn operate(&self, action: Action, doing: &'static str) -> BoxFuture<'_, Result<Outcome, Error>> {
         Box::pin(async move {
             let queue = self.get()?;

@@ -220,6 +220,7 @@ impl RwLockReadGuard {
         self.into_writer().await
     }
 
+    #[inline]
     fn into_writer(self) -> BoxFuture<'static, Result<RwLockWriteGuard, (Self, Error)>> {
         Box::pin(async move {
             if self.0.queue.target.spec == &WRITER {
@@ -277,6 +278,7 @@ impl RwLockWriteGuard {
         self.into_reader().await
     }
 
+    #[inline]
     fn into_reader(self) -> BoxFuture<'static, Result<RwLockReadGuard, Error>> {
         Box::pin(async move {
             let reading = sibling(&self.0.queue, &READER);

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::retry::FailureStreak;
 use super::traffic::RequestClass;
 use super::waiting::Polling;
@@ -209,82 +211,91 @@ impl Attempt {
     }
 
     /// Like [`run`](Self::run), on the keeper's thread and after waiting for a slot of this class.
-    pub(super) async fn run_in_turn(
-        self: &Arc<Self>,
-        core: &Core,
+    pub(super) fn run_in_turn<'a>(
+        self: &'a Arc<Self>,
+        core: &'a Core,
         class: RequestClass,
         mut patience: Patience,
-    ) -> AttemptOutcome {
-        let name = &self.step.target.name;
-        let server = core.server_of(name);
-        match core.turn(&server, name, class, &mut patience).await {
-            Ok(_slot) => self.run(core, Lane::Background, patience).await,
-            Err(failures) => AttemptOutcome::Failed(failures),
-        }
+    ) -> BoxFuture<'a, AttemptOutcome> {
+        Box::pin(async move {
+            let name = &self.step.target.name;
+            let server = core.server_of(name);
+            match core.turn(&server, name, class, &mut patience).await {
+                Ok(_slot) => self.run(core, Lane::Background, patience).await,
+                Err(failures) => AttemptOutcome::Failed(failures),
+            }
+        })
     }
 
     /// Sends the request, and repeats it after transient failures.
-    pub(super) async fn run(self: &Arc<Self>, core: &Core, lane: Lane, patience: Patience) -> AttemptOutcome {
-        let (target, settings) = (&self.step.target, &core.settings);
-        let mut window = settings.unreachable_after.min(RETRY_WINDOW);
-        let mut is_retried: fn(&StepError) -> bool = StepError::is_transient;
-        if self.has_successor {
-            // The lease counts from the first request, so a much later grant is worth less than a new attempt.
-            window = window.min((self.spec.terms.trusted() / 4).max(settings.response_limit));
-            is_retried = may_find_own_grant;
-        }
-        let patience = patience.at_most(core.clock_now().plus(window));
-        let step = || {
-            let mut step = self.step.clone();
-            step.starving = *lock(&self.starving);
-            if let (Some(waiting), Some(since)) = (&mut step.waiting, self.waits_since) {
-                waiting.waited = whole_milliseconds(core.clock_now().since(since));
+    pub(super) fn run<'a>(
+        self: &'a Arc<Self>,
+        core: &'a Core,
+        lane: Lane,
+        patience: Patience,
+    ) -> BoxFuture<'a, AttemptOutcome> {
+        Box::pin(async move {
+            let (target, settings) = (&self.step.target, &core.settings);
+            let mut window = settings.unreachable_after.min(RETRY_WINDOW);
+            let mut is_retried: fn(&StepError) -> bool = StepError::is_transient;
+            if self.has_successor {
+                // The lease counts from the first request, so a much later grant is worth less than a new attempt.
+                window = window.min((self.spec.terms.trusted() / 4).max(settings.response_limit));
+                is_retried = may_find_own_grant;
             }
-            step
-        };
-        // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
-        self.replied_at.store(0, Ordering::Release);
-        let answer = match core.ask_until(lane, &target.name, patience, is_retried, step).await {
-            Ok(answer) => answer,
-            Err(mut failures) => {
-                // The wait before the first request was silent too.
-                failures.sent = failures.sent.min(patience.since);
-                return AttemptOutcome::Failed(failures);
-            }
-        };
-        self.replied_at.store(answer.stamp, Ordering::Release);
-        let mut grant = match answer.reply {
-            Acquired::Granted { first_token, block } => self.grant(answer.sent, first_token, block),
-            Acquired::InSession {
-                first_token,
-                block,
-                since,
-                session,
-                removal,
-            } => {
-                let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
-                    Ok(terms) => terms,
-                    Err(error) => {
-                        self.step.requests.undo();
-                        let error = StepError::none(Cause::Lease(Box::new(error)));
-                        return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
-                    }
-                };
-                let mut grant = self.grant(since, first_token, block);
-                grant.since = since;
-                grant.session = Some((session, terms));
-                grant.removal = Some(removal);
-                grant
-            }
-            Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
-        };
-        grant.cooldown = (target.spec.kind == ObjectKind::JobLock).then(|| Cooldown {
-            period: self.step.period,
-            token: grant.first_token,
-            stamp: answer.stamp,
-            arrived: core.clock_now(),
-        });
-        AttemptOutcome::Granted(grant)
+            let patience = patience.at_most(core.clock_now().plus(window));
+            let step = || {
+                let mut step = self.step.clone();
+                step.starving = *lock(&self.starving);
+                if let (Some(waiting), Some(since)) = (&mut step.waiting, self.waits_since) {
+                    waiting.waited = whole_milliseconds(core.clock_now().since(since));
+                }
+                step
+            };
+            // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
+            self.replied_at.store(0, Ordering::Release);
+            let answer = match core.ask_until(lane, &target.name, patience, is_retried, step).await {
+                Ok(answer) => answer,
+                Err(mut failures) => {
+                    // The wait before the first request was silent too.
+                    failures.sent = failures.sent.min(patience.since);
+                    return AttemptOutcome::Failed(failures);
+                }
+            };
+            self.replied_at.store(answer.stamp, Ordering::Release);
+            let mut grant = match answer.reply {
+                Acquired::Granted { first_token, block } => self.grant(answer.sent, first_token, block),
+                Acquired::InSession {
+                    first_token,
+                    block,
+                    since,
+                    session,
+                    removal,
+                } => {
+                    let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
+                        Ok(terms) => terms,
+                        Err(error) => {
+                            self.step.requests.undo();
+                            let error = StepError::none(Cause::Lease(Box::new(error)));
+                            return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
+                        }
+                    };
+                    let mut grant = self.grant(since, first_token, block);
+                    grant.since = since;
+                    grant.session = Some((session, terms));
+                    grant.removal = Some(removal);
+                    grant
+                }
+                Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
+            };
+            grant.cooldown = (target.spec.kind == ObjectKind::JobLock).then(|| Cooldown {
+                period: self.step.period,
+                token: grant.first_token,
+                stamp: answer.stamp,
+                arrived: core.clock_now(),
+            });
+            AttemptOutcome::Granted(grant)
+        })
     }
 
     pub(super) fn grant(self: &Arc<Self>, sent: Moment, first_token: u64, block: u32) -> Grant {

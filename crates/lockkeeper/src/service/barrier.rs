@@ -49,6 +49,7 @@ impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
     /// If the caller `has_limit`, an unreachable server is retried while the caller waits and a retry is safe.
+    #[inline]
     pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_limit: bool) -> Self {
         let WaitQueue { core, target, .. } = queue;
         let arrive = BarrierAction::Arrive {

@@ -105,6 +105,7 @@ impl Executor {
     /// Spawns the user's code on the caller's runtime, or on another thread if the caller has none.
     ///
     /// That code may block, so it must never run on the thread that renews the leases.
+    #[inline]
     pub(super) fn spawn_for_user(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
         match Handle::try_current() {
             Ok(current) if self.stop.is_none() || current.id() != self.handle.id() => current.spawn(work),

@@ -1,7 +1,7 @@
 //! Tracks unfinished work, so that later calls and a closing keeper can wait for it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, SetOnce};
@@ -18,8 +18,6 @@ use crate::engine::Target;
 /// writer waits for a reader that was just dropped.
 #[derive(Debug, Default)]
 pub(super) struct InFlightReleases {
-    /// Lets attempts skip the map while it is empty.
-    count: AtomicUsize,
     next_serial: AtomicU64,
     /// By name and serial number.
     releases: Mutex<BTreeMap<(Name, u64), Arc<ReleaseEvents>>>,
@@ -42,7 +40,6 @@ impl InFlightReleases {
             ended: SetOnce::new(),
         });
         lock(&self.releases).insert((target.name.clone(), serial), Arc::clone(&events));
-        self.count.fetch_add(1, Ordering::AcqRel);
         PendingRelease {
             all: Arc::clone(self),
             target: Arc::clone(target),
@@ -51,8 +48,8 @@ impl InFlightReleases {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.count.load(Ordering::Acquire) == 0
+    pub(super) fn includes(&self, name: &Name) -> bool {
+        self.latest(name, u64::MAX).is_some()
     }
 
     fn latest(&self, name: &Name, before: u64) -> Option<(u64, Arc<ReleaseEvents>)> {
@@ -87,7 +84,6 @@ impl Drop for PendingRelease {
     fn drop(&mut self) {
         lock(&self.all.releases).remove(&(self.target.name.clone(), self.serial));
         let _ = self.events.ended.set(());
-        self.all.count.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -294,6 +294,7 @@ impl Core {
     }
 
     /// Starts a task with the user's work, and counts it in [`carried`](Self::carried) of this keeper and of `others`.
+    #[inline]
     pub(crate) fn carry(&self, others: &[Arc<Self>], task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let mut counts = vec![&self.carried];
         for core in others {

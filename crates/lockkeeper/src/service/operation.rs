@@ -37,6 +37,7 @@ pub(crate) async fn operate(
 type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>;
 
 /// Like [`operate_until`] for a caller's operation, which queues in the client if too many are in flight.
+#[inline]
 pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut patience: Patience) -> OperationFuture<'_> {
     Box::pin(async move {
         let server = core.server_of(&operation.target.name);
@@ -55,6 +56,7 @@ pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut patien
 }
 
 /// Sends an operation, and retries transient failures for as long as the `patience` lasts.
+#[inline]
 pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, patience: Patience) -> OperationFuture<'_> {
     Box::pin(async move {
         let (name, step) = (&operation.target.name, || operation.clone());

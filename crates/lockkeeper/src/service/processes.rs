@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
 use super::{Core, lock};
@@ -16,6 +16,7 @@ use crate::base::owner::process_of;
 use crate::base::process::{Process, ProcessId};
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
+use crate::base::task::join_all;
 use crate::engine::{Holder, ProcessList, ProcessRecord, ProcessRequest};
 
 /// How often the record is written again. That also restores it after a data loss.

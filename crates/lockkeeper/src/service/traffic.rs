@@ -4,7 +4,6 @@
 //! would lengthen the delay. So each [`RequestClass`] has a limit, and the rest of a burst waits in the client. Renewals
 //! and heartbeats have none. Each shard has its own limits, so a silent one delays no other.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -17,6 +16,7 @@ use super::{Core, OnDrop};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::limits::Patience;
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 use crate::engine::{Cause, Engine, StepError};
 
 /// How many requests of one [`RequestClass`] are in flight. That fills several groups of a session store.
@@ -97,10 +97,14 @@ impl ServerTraffic {
         })
     }
 
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.backlog.load(Ordering::Acquire) >= MAX_BACKLOG
+    }
+
     /// Waits until the backlog allows another direct attempt.
     pub(super) async fn has_room(&self) {
         let room = self.room.notified();
-        if self.backlog.load(Ordering::Acquire) >= MAX_BACKLOG {
+        if self.is_backlogged() {
             room.await;
         }
     }
@@ -115,7 +119,7 @@ impl ServerTraffic {
 pub(super) struct TrafficTable {
     /// Shard 0, which is the only one on most stores.
     first: Arc<ServerTraffic>,
-    others: RwLock<BTreeMap<u64, Arc<ServerTraffic>>>,
+    others: RwLock<HashMap<u64, Arc<ServerTraffic>>>,
 }
 
 impl TrafficTable {

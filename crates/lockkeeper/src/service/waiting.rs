@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::{Core, Settings};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
@@ -109,11 +111,13 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
 /// Waits until the server confirms a new subscription, at most for `recheck_unsubscribed`.
 ///
 /// The caller must then repeat its request, because it has missed any signal sent before the confirmation.
-pub(super) async fn confirmation(core: &Core, target: &Target, channel: &Channel) {
-    let until = core.clock_now().plus(core.settings.recheck_unsubscribed);
-    if core.timeout_at(until, channel.becomes_live()).await.is_none() {
-        tracing::debug!(name = %target.name, "waiting without a confirmed subscription");
-    }
+pub(super) fn confirmation<'a>(core: &'a Core, target: &'a Target, channel: &'a Channel) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let until = core.clock_now().plus(core.settings.recheck_unsubscribed);
+        if core.timeout_at(until, channel.becomes_live()).await.is_none() {
+            tracing::debug!(name = %target.name, "waiting without a confirmed subscription");
+        }
+    })
 }
 
 #[cfg(all(test, repository))]

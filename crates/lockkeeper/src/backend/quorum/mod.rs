@@ -179,33 +179,40 @@ impl QuorumCall {
     }
 }
 
-async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
-    let call = QuorumCall {
-        sent: Moment::of(&*quorum.clock),
-        until: Instant::now() + limit,
-        quorum,
-        lane,
-    };
-    let (mut open_for, mut outvotes_leftovers) = (None, false);
-    let reply = match step {
-        Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
-        Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
-        Step::Release(step) => {
-            let (released, is_final) = release::release(&call, &step).await?;
-            // Each node has its own clock, so it is unknown how long a request may still run.
-            open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
-            let state = call.quorum.owners.get(&step.owner);
-            outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
-            Reply::Released(released)
-        }
-        Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
-        Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
-        Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
-    };
-    Ok(Answer {
-        open_for,
-        outvotes_leftovers,
-        ..Answer::new(reply, call.sent, 0)
+fn perform(
+    quorum: Arc<Quorum>,
+    lane: Lane,
+    step: Step,
+    limit: Duration,
+) -> BoxFuture<'static, Result<Answer, StepError>> {
+    Box::pin(async move {
+        let call = QuorumCall {
+            sent: Moment::of(&*quorum.clock),
+            until: Instant::now() + limit,
+            quorum,
+            lane,
+        };
+        let (mut open_for, mut outvotes_leftovers) = (None, false);
+        let reply = match step {
+            Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
+            Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
+            Step::Release(step) => {
+                let (released, is_final) = release::release(&call, &step).await?;
+                // Each node has its own clock, so it is unknown how long a request may still run.
+                open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
+                let state = call.quorum.owners.get(&step.owner);
+                outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
+                Reply::Released(released)
+            }
+            Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
+            Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
+            Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
+        };
+        Ok(Answer {
+            open_for,
+            outvotes_leftovers,
+            ..Answer::new(reply, call.sent, 0)
+        })
     })
 }
 

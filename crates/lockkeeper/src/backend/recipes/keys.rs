@@ -1,5 +1,7 @@
 //! The keys and channels of an object on Redis.
 
+use std::sync::OnceLock;
+
 use crate::base::kind::ObjectKind;
 use crate::base::name::{Name, check_unreserved};
 use crate::base::owner::Owner;
@@ -17,7 +19,8 @@ pub(crate) const CLOCK_KEY: &str = "lockkeeper_clock:{aaaa}:";
 struct ObjectKeys {
     channel: String,
     clock: String,
-    grant: String,
+    /// Only some objects have it.
+    grant: OnceLock<String>,
     peer_token: String,
     queue: String,
     fair_queue: String,
@@ -29,7 +32,7 @@ impl ObjectKeys {
         Self {
             channel: channel(spec, name),
             clock: [CLOCK_KEY, name.prefix()].concat(),
-            grant: name.prefixed("lockkeeper_token"),
+            grant: OnceLock::new(),
             peer_token: name.prefixed("redisson_lock_token"),
             queue: name.prefixed("lockkeeper_queue"),
             fair_queue: name.prefixed("redisson_lock_queue"),
@@ -84,7 +87,7 @@ impl Target {
 
     /// The key of the grant record of a plain mutex or a writer.
     pub(in crate::backend) fn token_key(&self) -> &str {
-        &self.keys().grant
+        self.keys().grant.get_or_init(|| self.name.prefixed("lockkeeper_token"))
     }
 
     /// The key of the holder's grant record, if the lock's own key has no room for it.

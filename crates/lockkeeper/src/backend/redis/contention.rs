@@ -15,6 +15,8 @@ const ENTRIES: u64 = 1_024;
 /// Until when the steps on one server go straight to the general scripts.
 pub(super) struct Contention {
     of_names: Vec<AtomicMoment>,
+    /// The latest of `of_names`, which saves the hash while no name is contended.
+    of_any_name: AtomicMoment,
     of_all_acquires: AtomicMoment,
 }
 
@@ -22,6 +24,7 @@ impl Contention {
     pub(super) fn new() -> Self {
         Self {
             of_names: (0..ENTRIES).map(|_| AtomicMoment::default()).collect(),
+            of_any_name: AtomicMoment::default(),
             of_all_acquires: AtomicMoment::default(),
         }
     }
@@ -33,6 +36,7 @@ impl Contention {
 
     /// Records that another client holds this name, or waits for it.
     pub(super) fn note(&self, name: &Name, now: Moment) {
+        self.of_any_name.raise(now.plus(CONTENTION_TTL));
         self.of(name).raise(now.plus(CONTENTION_TTL));
     }
 
@@ -42,11 +46,11 @@ impl Contention {
     }
 
     pub(super) fn affects_acquire(&self, name: &Name, now: Moment) -> bool {
-        now < self.of_all_acquires.get().max(self.of(name).get())
+        now < self.of_all_acquires.get() || self.affects_release(name, now)
     }
 
     pub(super) fn affects_release(&self, name: &Name, now: Moment) -> bool {
-        now < self.of(name).get()
+        now < self.of_any_name.get() && now < self.of(name).get()
     }
 
     #[cfg(all(test, repository))]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use redis::{Pipeline, Value, cmd, pipe};
 use tokio::time::Instant;
 
@@ -47,30 +48,32 @@ impl ScanPosition {
     }
 }
 
-pub(super) async fn list(
-    reconnecting: &Arc<ReconnectingConnection>,
+pub(super) fn list<'a>(
+    reconnecting: &'a Arc<ReconnectingConnection>,
     mut at: ScanPosition,
-    pattern: &Pattern,
+    pattern: &'a Pattern,
     until: Instant,
-) -> Result<Page, StepError> {
-    let connection = reconnecting.checkout(until).await?;
-    let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
-    if at.failovers.is_some() && at.failovers != failovers {
-        return Err(master_replaced());
-    }
-    let mut scan = cmd("SCAN");
-    let queues = format!("{FAIR_QUEUE_PREFIX}*");
-    let glob = if at.is_in_queues { &queues } else { pattern.as_str() };
-    scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
-    let reply = connection.request(&scan, until).await?;
-    let (cursor, keys) = parse_page(&reply).ok_or_else(not_understood)?;
-    let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
-    connection.check_in();
-    let is_last = cursor == 0 && (at.is_in_queues || pattern.is_everything());
-    at.is_in_queues |= cursor == 0;
-    (at.cursor, at.failovers) = (cursor, failovers);
-    let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
-    Ok((names.collect(), (!is_last).then(|| Cursor::at(at))))
+) -> BoxFuture<'a, Result<Page, StepError>> {
+    Box::pin(async move {
+        let connection = reconnecting.checkout(until).await?;
+        let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
+        if at.failovers.is_some() && at.failovers != failovers {
+            return Err(master_replaced());
+        }
+        let mut scan = cmd("SCAN");
+        let queues = format!("{FAIR_QUEUE_PREFIX}*");
+        let glob = if at.is_in_queues { &queues } else { pattern.as_str() };
+        scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
+        let reply = connection.request(&scan, until).await?;
+        let (cursor, keys) = parse_page(&reply).ok_or_else(not_understood)?;
+        let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
+        connection.check_in();
+        let is_last = cursor == 0 && (at.is_in_queues || pattern.is_everything());
+        at.is_in_queues |= cursor == 0;
+        (at.cursor, at.failovers) = (cursor, failovers);
+        let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
+        Ok((names.collect(), (!is_last).then(|| Cursor::at(at))))
+    })
 }
 
 /// Keeps the keys whose type and value could belong to an object.

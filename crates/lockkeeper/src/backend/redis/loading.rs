@@ -81,9 +81,7 @@ pub fn scripts() -> Vec<LuaScript> {
 type LoadResults = Vec<(String, Result<(), Error>)>;
 
 /// Loads all [`scripts`] into each master and its connected replicas.
-///
-/// The future is boxed so that it is compiled here, and not again in each crate that awaits it.
-#[inline(never)]
+#[inline]
 pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<LoadResults, Error>> {
     Box::pin(async move {
         let masters = match &deployment {

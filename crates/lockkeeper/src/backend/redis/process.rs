@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use redis::cmd;
 use tokio::time::Instant;
 
@@ -25,36 +26,38 @@ pub(super) fn record_key(id: ProcessId) -> String {
     format!("{RECORD_PREFIX}{id}")
 }
 
-pub(super) async fn perform(
+pub(super) fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     request: ProcessRequest,
     until: Instant,
-) -> Result<ProcessList, StepError> {
-    let connection = reconnecting.checkout(until).await?;
-    let config = &connection.server.config;
-    match request {
-        ProcessRequest::Record(ttl) => {
-            let naming = if connection.is_named { NAMED } else { "unnamed" };
-            let record = format!("{} {naming}", connection_name(config));
-            let arguments = (record_key(config.process), record, "PX", whole_milliseconds(ttl));
-            connection.request(cmd("SET").arg(arguments), until).await?;
-            Ok(ProcessList::default())
+) -> BoxFuture<'_, Result<ProcessList, StepError>> {
+    Box::pin(async move {
+        let connection = reconnecting.checkout(until).await?;
+        let config = &connection.server.config;
+        match request {
+            ProcessRequest::Record(ttl) => {
+                let naming = if connection.is_named { NAMED } else { "unnamed" };
+                let record = format!("{} {naming}", connection_name(config));
+                let arguments = (record_key(config.process), record, "PX", whole_milliseconds(ttl));
+                connection.request(cmd("SET").arg(arguments), until).await?;
+                Ok(ProcessList::default())
+            }
+            ProcessRequest::Read(id) => {
+                let arguments = (record_key(id), 0, MAX_RECORD_BYTES);
+                let record = any_text(&connection.request(cmd("GETRANGE").arg(arguments), until).await?);
+                let mut words = record.split(' ');
+                Ok(match words.next().and_then(parse_name) {
+                    Some((id, process)) => ProcessList::of(id, process, words.next() == Some(NAMED)),
+                    None => ProcessList::default(),
+                })
+            }
+            ProcessRequest::ListConnected => {
+                let reply = connection.request(cmd("CLIENT").arg("LIST"), until).await?;
+                let clients: String = redis::from_redis_value(reply).map_err(|_| not_understood())?;
+                Ok(parse_clients(&clients, config.process))
+            }
         }
-        ProcessRequest::Read(id) => {
-            let arguments = (record_key(id), 0, MAX_RECORD_BYTES);
-            let record = any_text(&connection.request(cmd("GETRANGE").arg(arguments), until).await?);
-            let mut words = record.split(' ');
-            Ok(match words.next().and_then(parse_name) {
-                Some((id, process)) => ProcessList::of(id, process, words.next() == Some(NAMED)),
-                None => ProcessList::default(),
-            })
-        }
-        ProcessRequest::ListConnected => {
-            let reply = connection.request(cmd("CLIENT").arg("LIST"), until).await?;
-            let clients: String = redis::from_redis_value(reply).map_err(|_| not_understood())?;
-            Ok(parse_clients(&clients, config.process))
-        }
-    }
+    })
 }
 
 fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {

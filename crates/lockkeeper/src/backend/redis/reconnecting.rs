@@ -98,13 +98,15 @@ impl ReconnectingConnection {
     }
 
     /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
-    pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> ConnectResult {
-        if let Some(connection) = self.current() {
-            return Ok(connection);
-        }
-        let began = Instant::now();
-        let connecting = timeout_at(until, self.reconnect(None, ConnectPace::unhurried(until)));
-        connecting.await.map_err(|_| self.timed_out(until - began))?
+    pub(super) fn connection(self: &Arc<Self>, until: Instant) -> BoxFuture<'_, ConnectResult> {
+        Box::pin(async move {
+            if let Some(connection) = self.current() {
+                return Ok(connection);
+            }
+            let began = Instant::now();
+            let connecting = timeout_at(until, self.reconnect(None, ConnectPace::unhurried(until)));
+            connecting.await.map_err(|_| self.timed_out(until - began))?
+        })
     }
 
     /// Like [`connection`](Self::connection), but probes the connection if the caller's request gets no reply.

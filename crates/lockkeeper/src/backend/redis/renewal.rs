@@ -3,7 +3,7 @@
 //! A proxy may send a script to a server that has only some of its keys. A hold that the script finds is renewed
 //! anyway. Any other is asked for once more, alone, before it counts as lost.
 
-use futures_util::future::join_all;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::connection::Connection;
@@ -12,6 +12,7 @@ use super::slot::slot_of;
 use super::steps::{check_confirmed, run_with, wait_command};
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
+use crate::base::task::join_all;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
 /// Limits how long one script blocks the server.
@@ -122,36 +123,38 @@ async fn renew_batch(
     }
 }
 
-async fn renew_once(
-    connection: &Connection,
-    batch: &[&Renew],
+fn renew_once<'a>(
+    connection: &'a Connection,
+    batch: &'a [&'a Renew],
     until: Instant,
-) -> Result<Answer<RenewalResults>, StepError> {
-    let sent = connection.server.now();
-    let window = Window::of(connection, sent, until);
-    let call = calls_of(batch[0].target.spec).renew(batch, window);
-    let requests: Vec<_> = batch
-        .iter()
-        .map(|entry| entry.requests.sending_until(sent, window.use_by))
-        .collect();
-    let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    let parse = |reply: &ScriptReply<'_>| {
-        let mut results = vec![Ok(Renewed::Held); batch.len()];
-        for lost in reply.rest {
-            *results.get_mut(place(lost)?)? = Ok(Renewed::Gone);
+) -> BoxFuture<'a, Result<Answer<RenewalResults>, StepError>> {
+    Box::pin(async move {
+        let sent = connection.server.now();
+        let window = Window::of(connection, sent, until);
+        let call = calls_of(batch[0].target.spec).renew(batch, window);
+        let requests: Vec<_> = batch
+            .iter()
+            .map(|entry| entry.requests.sending_until(sent, window.use_by))
+            .collect();
+        let wait = || wait_command(&connection.server.config, until).into_iter().collect();
+        let parse = |reply: &ScriptReply<'_>| {
+            let mut results = vec![Ok(Renewed::Held); batch.len()];
+            for lost in reply.rest {
+                *results.get_mut(place(lost)?)? = Ok(Renewed::Gone);
+            }
+            (reply.status == Status::Done).then_some(Reply::Renewed(results))
+        };
+        let result = run_with(connection, &call, &wait, sent, &parse).await;
+        if result.as_ref().err().is_none_or(StepError::is_final) {
+            requests.into_iter().for_each(|request| request.answered());
         }
-        (reply.status == Status::Done).then_some(Reply::Renewed(results))
-    };
-    let result = run_with(connection, &call, &wait, sent, &parse).await;
-    if result.as_ref().err().is_none_or(StepError::is_final) {
-        requests.into_iter().for_each(|request| request.answered());
-    }
-    let (answer, confirmed) = result?;
-    let mut answer = answer.of::<Vec<Renew>>()?;
-    if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
-        for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {
-            *result = Err(StepError::possible(cause.clone()));
+        let (answer, confirmed) = result?;
+        let mut answer = answer.of::<Vec<Renew>>()?;
+        if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
+            for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {
+                *result = Err(StepError::possible(cause.clone()));
+            }
         }
-    }
-    Ok(answer)
+        Ok(answer)
+    })
 }

@@ -4,7 +4,6 @@ use std::sync::LazyLock;
 
 use crc::{CRC_16_XMODEM, Crc};
 
-use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::engine::{ForceRelease, Inspect, Step};
 
 const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
@@ -51,7 +50,7 @@ pub(crate) fn clock_key_in(slot: u16, prefix: &str) -> String {
 
 /// The clock key of a prefix with this hash tag.
 pub(crate) fn clock_key_with(tag: &str, prefix: &str) -> String {
-    CLOCK_KEY.replace(tag_of(CLOCK_KEY), tag) + prefix
+    ["lockkeeper_clock:{", tag, "}:", prefix].concat()
 }
 
 /// The slot of a step. The entries of a renewal share one, because each slot is a renewal group.
@@ -70,6 +69,7 @@ pub(super) fn slot_of_step(step: &Step) -> u16 {
 #[cfg(all(test, repository))]
 mod tests {
     use super::*;
+    use crate::backend::recipes::keys::CLOCK_KEY;
 
     #[test]
     fn each_slot_has_its_own_clock_key() {

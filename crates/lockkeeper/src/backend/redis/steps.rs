@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use redis::{Cmd, Value};
 use tokio::time::Instant;
 
@@ -183,18 +184,20 @@ pub(super) async fn run(
 }
 
 /// Like [`run`], with commands pipelined behind the script. Their replies are returned unparsed.
-pub(super) async fn run_with(
-    connection: &Connection,
-    (script, command): &ScriptCall,
-    follow_ups: &FollowUps<'_>,
+pub(super) fn run_with<'a>(
+    connection: &'a Connection,
+    (script, command): &'a ScriptCall,
+    follow_ups: &'a FollowUps<'_>,
     sent: Moment,
-    parse: &ReplyParser<'_>,
-) -> Result<(Answer, Vec<Value>), StepError> {
-    let (value, after) = connection.evaluate(script, command, follow_ups).await?;
-    let reply = ScriptReply::parse(&value)?;
-    let server_time = reply.server_time;
-    connection.offset.learn(server_time, sent, connection.server.now());
-    reply.check()?;
-    let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent, server_time);
-    Ok((answer, after))
+    parse: &'a ReplyParser<'_>,
+) -> BoxFuture<'a, Result<(Answer, Vec<Value>), StepError>> {
+    Box::pin(async move {
+        let (value, after) = connection.evaluate(script, command, follow_ups).await?;
+        let reply = ScriptReply::parse(&value)?;
+        let server_time = reply.server_time;
+        connection.offset.learn(server_time, sent, connection.server.now());
+        reply.check()?;
+        let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent, server_time);
+        Ok((answer, after))
+    })
 }

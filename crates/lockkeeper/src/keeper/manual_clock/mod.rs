@@ -97,10 +97,12 @@ impl ManualClock {
     /// assert!(guard.remaining().is_zero());
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```
+    #[inline]
     pub fn blocking_advance(&self, span: Duration) -> Result<(), Error> {
         block_on_alone(self.advance(span))
     }
 
+    #[inline]
     fn advance_to(&self, end: Moment) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut idle = IdleWait::new(&self.0);

@@ -10,10 +10,9 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::TimeLimit;
 use super::member::{KeptMember, SetMember};
+use crate::base::task::join_all;
 use crate::error::{Error, InvalidInput};
 use crate::service::attempt::Budget;
 use crate::service::wait_queue::GuardInner;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -15,6 +14,7 @@ use super::{GuardResult, TimeLimit};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
+use crate::base::task::join_all;
 use crate::engine::{Lane, Layout, StepError, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
@@ -78,6 +78,7 @@ impl WatchedName {
 
 impl Search {
     /// Joins the search for these names, or starts it.
+    #[inline]
     pub(super) fn join(queues: &[Arc<WaitQueue>]) -> Arc<Self> {
         let core = &queues[0].core;
         let mut names = Vec::from_iter(queues.iter().map(|queue| queue.target.name.clone()));

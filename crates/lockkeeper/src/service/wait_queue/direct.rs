@@ -81,9 +81,9 @@ impl WaitQueue {
     ) -> AttemptOutcome {
         let (core, name) = (&self.core, &self.target.name);
         let server = core.server_of(name);
-        if !first || !core.releases.is_empty() {
+        if !first || server.is_backlogged() || core.releases.includes(name) {
             let admitted = core.patiently(name, MISSING_RELEASE, &mut patience, self.admitted(&server));
-            if let Err(failures) = admitted.await {
+            if let Err(failures) = Box::pin(admitted).await {
                 return AttemptOutcome::Failed(failures);
             }
         }

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 
 use super::WaitQueue;
 use super::poll_order::PollPosition;
@@ -17,6 +17,7 @@ use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
+use crate::base::task::join_all;
 use crate::engine::{MAX_YIELD_US, Notice, Seen, Starving, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;

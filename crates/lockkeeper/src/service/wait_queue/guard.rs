@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::WaitQueue;
 use super::revocation::Revocation;
@@ -152,13 +153,15 @@ impl WaitQueue {
         let (core, server) = (&self.core, self.core.server_of(&self.target.name));
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
+        let now = core.clock_now();
+        let limit = hold
+            .request_limit(core.settings.response_limit)
+            .min(deadline.since(now));
         // If this future is still polled, its request has ended well before this.
-        let overdue = core
-            .clock_now()
-            .plus(hold.request_limit(core.settings.response_limit) + NO_REPLY_AFTER);
+        let overdue = now.plus(limit + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
         let sent = match server.direct_slot() {
-            Some(_slot) => self.release_directly(hold, deadline).await.map_err(Some),
+            Some(_slot) => self.release_directly(hold, limit).await.map_err(Some),
             None => Err(None),
         };
         let released = match sent {
@@ -186,12 +189,9 @@ impl WaitQueue {
     }
 
     /// Sends the release once, from the caller's future.
-    async fn release_directly(self: &Arc<Self>, hold: &Hold, deadline: Moment) -> Result<Released, StepError> {
+    async fn release_directly(self: &Arc<Self>, hold: &Hold, limit: Duration) -> Result<Released, StepError> {
         let (core, name) = (&self.core, &self.target.name);
         let cancelled = OnDrop::new(|| self.release_after_cancel(hold));
-        let limit = deadline
-            .since(core.clock_now())
-            .min(hold.request_limit(core.settings.response_limit));
         let step = hold.release_step().into();
         let answer = core.send::<Release>(Lane::Foreground, name, step, limit).await;
         cancelled.disarm();

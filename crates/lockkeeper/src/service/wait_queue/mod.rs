@@ -232,11 +232,6 @@ impl WaitQueue {
         lock(&self.state).users()
     }
 
-    #[cfg(all(test, repository))]
-    pub(crate) fn is_releasing(&self) -> bool {
-        lock(&self.state).is_releasing()
-    }
-
     fn busy_error(&self, time_left: Option<Duration>) -> Error {
         let name = self.target.name.to_string();
         Error::Busy { name, time_left }

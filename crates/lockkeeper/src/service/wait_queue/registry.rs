@@ -3,6 +3,7 @@
 //! Handles, guards and tasks own the queues. The registry only points to them, and a queue removes itself when its
 //! last owner is gone. So a name that is no longer used takes no memory.
 
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -71,9 +72,10 @@ impl QueueRegistry {
 
     /// Forgets a dropped queue, unless a new queue has already taken its key.
     fn remove(&self, key: &QueueKey) {
-        let mut queues = lock(&self.queues);
-        if queues.get(key).is_some_and(|queue| queue.strong_count() == 0) {
-            queues.remove(key);
+        if let Entry::Occupied(entry) = lock(&self.queues).entry(key.clone())
+            && entry.get().strong_count() == 0
+        {
+            entry.remove();
         }
     }
 }

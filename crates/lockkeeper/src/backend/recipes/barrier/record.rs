@@ -57,7 +57,8 @@ impl BarrierRecord {
 
     pub(crate) fn fields(&self) -> BTreeMap<String, String> {
         let rounds: Vec<String> = self.broken_rounds.iter().map(u64::to_string).collect();
-        let mut fields = BTreeMap::from([
+        let mut fields = BTreeMap::new();
+        fields.extend([
             ("mode".to_owned(), BARRIER_MODE.to_owned()),
             ("parties".to_owned(), self.parties.to_string()),
             ("round".to_owned(), self.round.to_string()),

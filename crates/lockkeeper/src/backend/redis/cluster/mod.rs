@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -26,6 +26,7 @@ use crate::backend::request_on;
 use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
+use crate::base::task::join_all;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
     StepError, StepFuture, Subscription, Support, Target, Topic,
@@ -59,25 +60,33 @@ impl ClusterEngine {
 }
 
 /// Performs a step on the master of its slot, following redirects.
-async fn in_slot(shards: Arc<Shards>, slot: u16, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
-    let until = Instant::now() + limit;
-    let mut engine = shards.master_of(slot, until).await?;
-    // A hedge can be redirected after the first request has run.
-    let mut may_have_run = false;
-    let result = 'redirects: {
-        for _ in 0..MAX_REDIRECTS {
-            let limit = until.saturating_duration_since(Instant::now());
-            let result = engine.perform(lane, step.clone(), limit).await;
-            let error = result.as_ref().map_or_else(Some, renewal_error);
-            may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
-            match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
-                Some(redirected) => engine = redirected,
-                None => break 'redirects result,
+fn in_slot(
+    shards: Arc<Shards>,
+    slot: u16,
+    lane: Lane,
+    step: Step,
+    limit: Duration,
+) -> BoxFuture<'static, Result<Answer, StepError>> {
+    Box::pin(async move {
+        let until = Instant::now() + limit;
+        let mut engine = shards.master_of(slot, until).await?;
+        // A hedge can be redirected after the first request has run.
+        let mut may_have_run = false;
+        let result = 'redirects: {
+            for _ in 0..MAX_REDIRECTS {
+                let limit = until.saturating_duration_since(Instant::now());
+                let result = engine.perform(lane, step.clone(), limit).await;
+                let error = result.as_ref().map_or_else(Some, renewal_error);
+                may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
+                match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
+                    Some(redirected) => engine = redirected,
+                    None => break 'redirects result,
+                }
             }
-        }
-        Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
-    };
-    if may_have_run { after_unanswered(result) } else { result }
+            Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
+        };
+        if may_have_run { after_unanswered(result) } else { result }
+    })
 }
 
 /// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.

@@ -1,8 +1,7 @@
 //! One open connection: sends commands and runs scripts.
 //!
 //! [`handshake`] opens it, and [`sharding`] finds out whether its address stands for several servers.
-//! A script call is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their
-//! callers.
+//! The futures are boxed, so that they are compiled once and do not enlarge their callers.
 
 pub(crate) mod admin;
 mod handshake;
@@ -91,7 +90,9 @@ impl Connection {
 
     /// Copies a call for a server that checks slots. Its clock key moves into the slot of its first key.
     fn call_in_slot(&self, script: &Script, call: &Cmd) -> Cmd {
-        let (keys, mut copy) = (keys_of(call), redis::cmd("EVALSHA"));
+        let keys = keys_of(call);
+        let mut copy = Cmd::with_capacity(call.args_iter().len(), words_of(call).map(<[u8]>::len).sum());
+        copy.arg("EVALSHA");
         copy.arg(script.variant(self.server.config.sharded).1).arg(keys.len());
         for key in &keys {
             match key.strip_prefix(CLOCK_KEY) {
@@ -166,35 +167,37 @@ impl Connection {
     }
 
     /// Sends a command and its follow-ups with no other command in between.
-    async fn send(&self, command: &Cmd, follow_ups: Vec<Cmd>) -> RepliesResult {
-        let asking = self.server.config.asking;
-        let (reply, rest) = if follow_ups.is_empty() && !asking {
-            let mut driver = self.driver.multiplexed.clone();
-            let reply = pin!(driver.send_packed_command(command));
-            (self.round_trip(reply).await?, Vec::new())
-        } else {
-            let mut pipeline = redis::pipe();
-            if asking {
-                pipeline.cmd("ASKING");
+    fn send<'a>(&'a self, command: &'a Cmd, follow_ups: Vec<Cmd>) -> BoxFuture<'a, RepliesResult> {
+        Box::pin(async move {
+            let asking = self.server.config.asking;
+            let (reply, rest) = if follow_ups.is_empty() && !asking {
+                let mut driver = self.driver.multiplexed.clone();
+                let reply = pin!(driver.send_packed_command(command));
+                (self.round_trip(reply).await?, Vec::new())
+            } else {
+                let mut pipeline = redis::pipe();
+                if asking {
+                    pipeline.cmd("ASKING");
+                }
+                for next in std::iter::once(command.clone()).chain(follow_ups) {
+                    pipeline.add_command(next);
+                }
+                let mut replies = self.send_all(&pipeline).await?.into_iter().skip(usize::from(asking));
+                (replies.next().ok_or_else(not_understood)?, replies.collect())
+            };
+            let Value::ServerError(error) = &reply else {
+                return Ok((reply, rest));
+            };
+            let error = server_refused(&self.server.config, error);
+            if is_replica(&error.cause) {
+                // The server was demoted. A new connection may reach the new master.
+                self.server.note_demotion();
+                self.close();
+            } else if is_cross_slot(&error) {
+                self.has_refused_slots.store(true, Ordering::Relaxed);
             }
-            for next in std::iter::once(command.clone()).chain(follow_ups) {
-                pipeline.add_command(next);
-            }
-            let mut replies = self.send_all(&pipeline).await?.into_iter().skip(usize::from(asking));
-            (replies.next().ok_or_else(not_understood)?, replies.collect())
-        };
-        let Value::ServerError(error) = &reply else {
-            return Ok((reply, rest));
-        };
-        let error = server_refused(&self.server.config, error);
-        if is_replica(&error.cause) {
-            // The server was demoted. A new connection may reach the new master.
-            self.server.note_demotion();
-            self.close();
-        } else if is_cross_slot(&error) {
-            self.has_refused_slots.store(true, Ordering::Relaxed);
-        }
-        Err(error)
+            Err(error)
+        })
     }
 
     /// Like [`request_all`](Self::request_all), but the caller enforces the time limit.

@@ -24,6 +24,7 @@ pub(super) struct Transaction {
 
 impl Transaction {
     /// Watches and reads the keys. If a pooled connection turns out to be broken, retries once on a new one.
+    #[inline]
     pub(super) fn begin<'a>(pool: &'a Pool, keys: &'a [&[u8]]) -> BoxFuture<'a, Result<Self, Error>> {
         Box::pin(async move {
             if let Some(connection) = pool.take() {
@@ -64,6 +65,7 @@ impl Transaction {
     }
 
     /// Writes the changes, if any. Returns `false` without writing if a watched key has changed.
+    #[inline]
     pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             if changes.is_empty() {
