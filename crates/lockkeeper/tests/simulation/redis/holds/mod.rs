@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod clocks;
+mod dropped;
 mod failovers;
 mod late_grants;
 mod local_handoff;
