@@ -73,12 +73,9 @@ impl DroppedGuards {
 }
 
 async fn collect(core: Weak<Core>) {
-    loop {
+    while let Some(due) = core.upgrade().and_then(|core| core.dropped.take_due(core.clock_now())) {
+        due.into_iter().for_each(CollectedRelease::start);
         tokio::time::sleep(COLLECTION_INTERVAL).await;
-        match core.upgrade().and_then(|core| core.dropped.take_due(core.clock_now())) {
-            Some(due) => due.into_iter().for_each(CollectedRelease::start),
-            None => return,
-        }
     }
 }
 
@@ -92,17 +89,15 @@ impl WaitQueue {
         }
         revocation.announce();
         let release = CollectedRelease { revocation, sent: None };
-        let due = match &mut *lock(&self.core.dropped.0) {
-            Some(collected) => collected.insert(self.target.name.clone(), release),
-            idle => {
-                *idle = Some(HashMap::default());
-                self.core.executor.spawn(collect(Arc::downgrade(&self.core)));
-                Some(release)
-            }
-        };
-        if let Some(release) = due {
-            release.start();
+        let mut collected = lock(&self.core.dropped.0);
+        if collected.is_none() {
+            self.core.executor.spawn(collect(Arc::downgrade(&self.core)));
         }
+        let earlier = collected
+            .get_or_insert_default()
+            .insert(self.target.name.clone(), release);
+        drop(collected);
+        earlier.into_iter().for_each(CollectedRelease::start);
     }
 
     /// Sends the collected release of this name, if there is one. After a failure, the keeper's thread repeats it.

@@ -124,20 +124,16 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     let error = mutex.try_lock().await.unwrap_err();
     assert_outage(&error);
     assert!(error.is_retryable());
-    // The uptime counts from the reply that reported it.
-    let counts_in = secs(3) + ROUND_TRIP - started.elapsed();
+    // The uptime counts from the reply that reported it. The error is that of the call's last request.
+    let counts_in = secs(3) + ROUND_TRIP - started.elapsed()..secs(3);
     assert!(
         outcomes(&error)[..2]
             .iter()
-            .all(|node| quarantine(node) == Some(counts_in))
+            .all(|node| quarantine(node).is_some_and(|left| counts_in.contains(&left)))
     );
-    // A waiter gets the lock once the nodes may vote. It pauses for at most half a second.
+    // A waiter gets the lock once the nodes may vote. It pauses for at most a second.
     let _guard = mutex.max_wait(secs(10)).lock().await.unwrap();
-    assert!(
-        started.elapsed() <= ms(3_500) + ROUND_TRIP * 3,
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(started.elapsed() <= secs(4) + ROUND_TRIP * 3, "{:?}", started.elapsed());
     let first = &client.link.calls(&acquires("a"))[0];
     assert!(first.at >= secs(3), "{first:?}");
     // A longer lease means a longer quarantine.

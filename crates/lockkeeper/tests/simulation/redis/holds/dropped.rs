@@ -13,7 +13,9 @@ use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, ms, releases, timed};
 async fn drop_two_guards(client: &Client) {
     let first = client.mutex("first").lock().await.unwrap();
     let second = client.mutex("second").lock().await.unwrap();
-    drop((first, second));
+    drop(first);
+    tokio::task::yield_now().await;
+    drop(second);
 }
 
 #[test(paused, model = LAYOUTS)]

@@ -57,12 +57,7 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
     });
     assert!(waited.is_err(), "{waited:?}");
     assert_eq!([took, free, polled], [budget; 3]);
-    if matches!(outage, Outage::Stopped) {
-        // A try gives up once the pause before its next request would end after the limit.
-        assert!(tried.max(zero) < limit, "{tried:?}, {zero:?}");
-    } else {
-        assert_eq!([tried, zero], [limit; 2]);
-    }
+    assert_eq!([tried, zero], [limit; 2]);
     bed.network.heal_all();
     let (again, took) = timed(client.mutex("afterwards").lock()).await;
     assert_eq!((again.unwrap().unlock().await, took), (Ok(Unlocked::Freed), ROUND_TRIP));
