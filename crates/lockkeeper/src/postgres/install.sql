@@ -11,17 +11,10 @@ DECLARE
     state pg_catalog.record;
     installed pg_catalog.int4;
     publication pg_catalog.text;
-    key pg_catalog.int8 := pg_catalog.hashtextextended('lockkeeper: installing {name}', 0);
 BEGIN
 PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
--- Installers take turns. Any role can take this lock, so it is ignored while one that cannot install has it.
-PERFORM pg_advisory_xact_lock(key) WHERE NOT EXISTS (
-    SELECT FROM pg_locks l JOIN pg_stat_activity a USING (pid)
-    WHERE locktype = 'advisory' AND (classid::bigint << 32 | objid::bigint) = key AND datname = current_database()
-        AND granted AND NOT coalesce(
-            (SELECT has_schema_privilege(usesysid, oid, 'CREATE') FROM pg_namespace WHERE nspname = '{name}'),
-            has_database_privilege(usesysid, datid, 'CREATE'))
-);
+-- Installers take turns.
+PERFORM pg_advisory_xact_lock(hashtextextended('lockkeeper: installing {name}', 0));
 -- Keepers would queue behind an upgrade that waits for a table, as during a dump.
 PERFORM set_config('lock_timeout', '1500ms', true);
 SELECT * INTO state FROM (

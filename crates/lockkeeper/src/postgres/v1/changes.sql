@@ -1,5 +1,4 @@
 -- Changing the queues. A transaction first locks its session's row, and then the rows of its slots in ascending order.
--- Unlike advisory locks, these cannot be taken by a role that may not write the tables.
 
 CREATE TYPE lockkeeper.message AS (channel integer, payload text);
 
@@ -14,12 +13,8 @@ CREATE TYPE lockkeeper.batch AS (
 
 -- Makes the commit wait for the disk and the synchronous standby. If that wait is cancelled, the commit still succeeds,
 -- and only a warning says so.
-CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    ignored text;
-BEGIN
-    ignored := set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
-END $$;
+CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS text LANGUAGE sql
+RETURN set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
 
 -- Marks a session as expired if it has run out of time, or is missing, or has had no heartbeat after `last_heartbeat`.
 -- Returns whether it did. It always writes and flushes, so a primary that is cut off from its standby cannot answer.
@@ -71,12 +66,14 @@ BEGIN
     INSERT INTO lockkeeper.counter VALUES (wanted, 0, 0) ON CONFLICT (slot) DO UPDATE SET last = 0 WHERE false;
 END $$;
 
+CREATE FUNCTION lockkeeper.now_us() RETURNS bigint LANGUAGE sql RETURN date_part('epoch', clock_timestamp()) * 1000000;
+
 -- Locks a slot, and takes its next numbers: one, or a block of tokens for each of `turns` callers. Returns the first and
 -- their count. Blocks are small while the numbers lead the clock by 100 ms, so that tokens also rise on a standby that
 -- has missed them.
 CREATE FUNCTION lockkeeper.advance(wanted integer, turns integer) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
-    now_us bigint := date_part('epoch', clock_timestamp()) * 1000000;
+    now_us bigint := lockkeeper.now_us();
     block bigint[];
 BEGIN
     UPDATE lockkeeper.counter SET first = greatest(last + 1, now_us), last = greatest(last, now_us - 1)

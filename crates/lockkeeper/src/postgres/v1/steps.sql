@@ -1,29 +1,4 @@
--- The steps of a keeper. The functions that a procedure calls fix the search path and the plans for all others. They also
--- turn row security into an error, because a hidden entry would give two holders.
-
--- Takes the advisory lock of a lane, which is a random number of the client. Returns false if another backend of that
--- client has it. Any role can take such a lock, so that of another role counts for nothing.
-CREATE FUNCTION lockkeeper.take_lane(lane bigint) RETURNS boolean LANGUAGE plpgsql AS $$
-BEGIN
-    IF pg_try_advisory_xact_lock(lane) THEN
-        RETURN true;
-    END IF;
-    RETURN NOT EXISTS (
-        SELECT FROM pg_locks l, pg_stat_get_activity(l.pid) a
-        WHERE l.locktype = 'advisory' AND l.granted AND (l.classid::bigint << 32 | l.objid::bigint) = lane
-            AND a.pid = l.pid AND pg_get_userbyid(a.usesysid) = session_user
-    );
-END $$;
-
--- Starts a step. One that may flush has a lane: a backend that waits for the standby outlives its connection, so retries
--- would use up all connections if they could wait too.
-CREATE FUNCTION lockkeeper.enter(lane bigint) RETURNS text LANGUAGE plpgsql AS $$
-BEGIN
-    IF lane IS NOT NULL AND NOT lockkeeper.take_lane(lane) THEN
-        RAISE 'an earlier request still waits for the disk or the synchronous standby' USING ERRCODE = 'LK002';
-    END IF;
-    RETURN set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '1500ms', true);
-END $$;
+-- The steps of a keeper. They rely on the settings of `enter`.
 
 -- The expired ones among the next sessions in the ring of ids. So each is found, and only by a few keepers.
 CREATE FUNCTION lockkeeper.expired_after(me bigint) RETURNS json LANGUAGE plpgsql AS $$
@@ -71,11 +46,7 @@ CREATE FUNCTION lockkeeper.missing(entries jsonb) RETURNS SETOF bigint LANGUAGE 
     WHERE (SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (w.session, w.owner, w.id)) IS NULL
 $$;
 
-CREATE FUNCTION lockkeeper.step(lane bigint, me bigint, step text, request jsonb, OUT result lockkeeper.outcome)
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
-DECLARE
-    ignored text := lockkeeper.enter(lane);
+CREATE FUNCTION lockkeeper.step(me bigint, step text, request jsonb, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
 BEGIN
     CASE step
     WHEN 'transact' THEN
@@ -164,117 +135,17 @@ BEGIN
     END CASE;
 END $$;
 
--- Adds an entry at the end of each name's queue, as `transact` would. The reply has two numbers for each: the first
--- token and the count if nothing else lies under the name; else 0, and whether the entry was added. Only those names are
--- read.
-CREATE FUNCTION lockkeeper.add_entries(
-    lane bigint, me bigint, generation bigint, names text[], owners text[], ids bigint[], roles text[], texts text[],
-    if_empty boolean[], OUT result lockkeeper.outcome
-) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
-DECLARE
-    ignored text := lockkeeper.enter(lane);
-    n integer;
-    block bigint[];
-    is_alone boolean;
-    numbers bigint[];
-    reads jsonb[];
-BEGIN
-    result.reply := lockkeeper.refusal(me, generation);
-    IF result.reply IS NOT NULL THEN
-        RETURN;
-    END IF;
-    FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
-        is_alone := true;
-        IF if_empty[n] THEN
-            is_alone := NOT EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n]);
-            block := NULL;
-        END IF;
-        IF is_alone THEN
-            block := lockkeeper.advance(lockkeeper.slot(names[n]), 1);
-            INSERT INTO lockkeeper.entry AS e (session, id, owner, name, role, is_shared, text, position, token, tokens)
-            VALUES (me, ids[n], owners[n], names[n], roles[n], roles[n] = 'reader', texts[n], block[1],
-                CASE WHEN roles[n] NOT IN ('reader', 'writer') THEN block[1] END, block[2])
-            RETURNING NOT EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n])
-                AND NOT EXISTS (SELECT FROM lockkeeper.record WHERE name = names[n]) INTO is_alone;
-            result.needs_flush := true;
-        END IF;
-        IF NOT is_alone THEN
-            block := ARRAY[0, (block IS NOT NULL)::integer];
-            reads[n] := jsonb_build_object('name', names[n], 'owners', owners[n:n]);
-        END IF;
-        numbers[2 * n - 1 : 2 * n] := block;
-    END LOOP;
-    result.reply := to_json(numbers);
-    IF reads IS NOT NULL THEN
-        result.reads := to_jsonb(array_remove(reads, NULL));
-    ELSIF cardinality(names) = 1 THEN
-        -- No other caller wants the name, so its slot may stay locked during the flush. That saves a transaction.
-        ignored := lockkeeper.flush_at_commit();
-        result.needs_flush := false;
-    END IF;
-END $$;
-
--- Removes entries of the caller's own session, as `transact` would. Replies with those that it found, counted from 1.
-CREATE FUNCTION lockkeeper.remove_entries(
-    me bigint, names text[], owners text[], ids bigint[], OUT result lockkeeper.outcome
-) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
-DECLARE
-    ignored text := lockkeeper.enter(NULL);
-    n integer;
-    block bigint[];
-    advanced text;
-    messages lockkeeper.message[];
-    removed integer[] := '{}';
-BEGIN
-    FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
-        IF names[n] IS DISTINCT FROM advanced THEN
-            advanced := names[n];
-            block := lockkeeper.advance(lockkeeper.slot(advanced), 0);
-        END IF;
-        messages := lockkeeper.delete_entry(me, owners[n], ids[n]);
-        CONTINUE WHEN messages IS NULL;
-        removed := removed || n;
-        CONTINUE WHEN cardinality(messages) = 0;
-        result.messages := result.messages || messages;
-    END LOOP;
-    result.reply := to_json(removed);
-END $$;
-
 -- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush. Another application's
 -- may, and then only one backend of a client waits for it.
-CREATE FUNCTION lockkeeper.send(lane bigint, me bigint, messages lockkeeper.message[]) RETURNS void
+CREATE FUNCTION lockkeeper.send(lane bigint, messages lockkeeper.message[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     ignored text := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
     message lockkeeper.message;
 BEGIN
-    IF lockkeeper.take_lane(coalesce(lane, me)) THEN
+    IF lane IS NULL OR pg_try_advisory_xact_lock(lane) THEN
         FOREACH message IN ARRAY messages LOOP
             ignored := pg_notify('lockkeeper_' || message.channel, message.payload);
         END LOOP;
     END IF;
-END $$;
-
--- Reads and flushes after the slots are unlocked. Locking a row writes to the log, and a flush covers all log before it.
--- Returns the reply, in an object with the snapshots if there are any.
-CREATE FUNCTION lockkeeper.finish(lane bigint, me bigint, result lockkeeper.outcome) RETURNS json
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan
-SET lock_timeout = '1500ms' AS $$
-DECLARE
-    ignored text;
-BEGIN
-    IF result.reads IS NOT NULL THEN
-        result.reply := json_build_object('reply', result.reply, 'snapshots', lockkeeper.snapshots(result.reads, me));
-    END IF;
-    IF result.needs_flush THEN
-        ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane));
-        PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
-        IF NOT FOUND THEN
-            RETURN lockkeeper.gone(me);
-        END IF;
-    END IF;
-    RETURN result.reply;
 END $$;

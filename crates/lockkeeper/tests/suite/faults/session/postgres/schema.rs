@@ -217,7 +217,8 @@ async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
         SELECT 1, n, n, false, n, 'a', 'mutex' FROM generate_series(1, 1000) n",
     )
     .await;
-    let read = r#"SELECT FROM lockkeeper.finish(NULL, 1, (NULL, NULL, '[{"name": "a", "owners": ["500"]}]', false));
+    let read = r#"SELECT lockkeeper.enter(NULL);
+        SELECT lockkeeper.snapshots('[{"name": "a", "owners": ["500"]}]', 1);
         SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_xact_user_tables WHERE relid = 'lockkeeper.entry'::regclass"#;
     let rows: u32 = site.sql(read).await.pop().unwrap().parse().unwrap();
     assert!((17..50).contains(&rows), "{rows}");

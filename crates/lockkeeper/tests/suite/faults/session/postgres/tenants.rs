@@ -1,4 +1,4 @@
-//! Other roles of the database gain no right through a keeper, and cannot disturb its locks.
+//! Other roles of the database gain no right through a keeper.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use lockkeeper_testkit::{PostgresServer, wait_until, with_parameters};
 use tokio::time::sleep;
 
 use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look, look_at, url_for};
-use super::{HOUR, PATIENCE, assert_refused, enqueue, lock, quiet, try_connect, try_start};
+use super::{HOUR, PATIENCE, assert_refused, enqueue, lock, quiet, try_start};
 use crate::fixture::soon;
 
 /// The log keeps the alarm after a rollback, and in a read-only transaction. The planner calls an immutable function
@@ -310,37 +310,4 @@ async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
-}
-
-/// Advisory locks need no right. The role takes the keys that it can derive from the tables.
-#[test(stores, multi_thread)]
-async fn advisory_locks_of_another_role_stall_nothing() {
-    let database = Database::start().await;
-    let keeper = database.keeper(OWNER).await;
-    let guard = lock(&keeper, "a").await;
-    let take_all = "SELECT pg_advisory_lock(id), pg_advisory_lock(-id) FROM lockkeeper.session;
-        SELECT pg_advisory_lock(key), pg_advisory_lock('lockkeeper.counter'::regclass::integer, key),
-            pg_advisory_lock('lockkeeper.session'::regclass::integer, key)
-        FROM generate_series(0, 1023) key";
-    database.sql_as(READER, take_all).await;
-
-    drop(soon("another name", lock(&keeper, "b")).await);
-    let newcomer = try_connect(&database.url(OWNER)).await.unwrap();
-    let waiter = soon("a new keeper's entry", enqueue(&newcomer, "a")).await;
-    guard.unlock().await.unwrap();
-    drop(soon("the hand-off", waiter).await.unwrap().unwrap());
-}
-
-#[test(stores, multi_thread)]
-async fn a_role_that_may_not_install_cannot_prevent_it() {
-    let database = Database::start().await;
-    let stream = tokio::net::TcpStream::connect(database.server.address()).await.unwrap();
-    let config: tokio_postgres::Config = database.url(READER).parse().unwrap();
-    let (squatter, connection) = config.connect_raw(stream, tokio_postgres::NoTls).await.unwrap();
-    tokio::spawn(connection);
-    squatter
-        .batch_execute("SELECT pg_advisory_lock(hashtextextended('lockkeeper: installing lockkeeper', 0))")
-        .await
-        .unwrap();
-    drop(database.lock_as(OWNER, "a").await.unwrap());
 }
