@@ -14,26 +14,11 @@ CREATE TABLE lockkeeper.fence_pruned (token bigint PRIMARY KEY);
 CREATE FUNCTION lockkeeper.follows_clock(token bigint) RETURNS boolean LANGUAGE sql IMMUTABLE
 RETURN token >= 1500000000000000;
 
--- A name as clients store it in `entry`: all but printable ASCII is percent-encoded, and so is the percent sign.
-CREATE FUNCTION lockkeeper.escaped(name text) RETURNS text LANGUAGE sql STABLE
-RETURN (
-    SELECT string_agg(CASE
-        WHEN byte BETWEEN 32 AND 126 AND byte <> 37 THEN chr(byte) ELSE '%' || lpad(upper(to_hex(byte)), 2, '0')
-    END, '' ORDER BY n)
-    FROM convert_to(name, 'UTF8') bytes, generate_series(0, length(bytes) - 1) n, get_byte(bytes, n) byte
-);
-
--- Whether a pruned row may have had a higher token. That cannot be if the token's entry still holds the name, and
--- can have had no local hand-off.
-CREATE FUNCTION lockkeeper.is_pruned(name text, token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+-- Whether a pruned row may have had a higher token.
+CREATE FUNCTION lockkeeper.is_pruned(token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT lockkeeper.follows_clock($2) OR $2 >= ALL (
+    RETURN lockkeeper.follows_clock($1) AND $1 < ANY (
         SELECT last_value FROM lockkeeper.fence_floor UNION ALL SELECT p.token FROM lockkeeper.fence_pruned p
-    ) THEN
-        RETURN false;
-    END IF;
-    RETURN lockkeeper.is_isolated() OR NOT EXISTS (
-        SELECT FROM lockkeeper.exclusive_holder(lockkeeper.escaped($1)) e WHERE e.token = $2 AND e.role <> 'mutex'
     );
 END $$;
 
@@ -59,9 +44,9 @@ BEGIN
     INSERT INTO lockkeeper.fence AS stored VALUES (name, token)
     ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at
     WHERE stored.token <= excluded.token
-        AND (lockkeeper.follows_clock(stored.token) OR NOT lockkeeper.is_pruned(name, token))
+        AND (lockkeeper.follows_clock(stored.token) OR NOT lockkeeper.is_pruned(token))
     -- A row without `xmax` is new, and may replace a pruned one.
-    RETURNING stored.xmax <> 0 OR NOT lockkeeper.is_pruned(name, token) INTO is_current;
+    RETURNING stored.xmax <> 0 OR NOT lockkeeper.is_pruned(token) INTO is_current;
     IF is_current IS NOT TRUE THEN
         RAISE 'the token % for "%" is stale: a later holder has written, or the token was pruned', token, name
             USING ERRCODE = 'LK001';

@@ -11,6 +11,9 @@ use crate::fixture::{Site, soon};
 
 pub(super) const STALE: &str = "LK001";
 
+/// A token from the year 2020.
+const OLD: i64 = 1_600_000_000_000_000;
+
 /// Runs statements in a transaction that is fenced for the name "a". The error is the SQLSTATE.
 pub(super) async fn fenced(client: &SqlClient, schema: &str, token: impl Display, work: &str) -> Result<(), String> {
     attempt(client, &format!("SELECT {schema}.fence('a', {token}); {work}")).await
@@ -151,7 +154,6 @@ async fn a_role_needs_only_the_right_to_call_it() {
 
 #[test(stores, multi_thread)]
 async fn pruning_lets_no_stale_token_pass() {
-    const OLD: i64 = 1_600_000_000_000_000;
     let site = installed().await;
     let (client, early) = (client(&site).await, client(&site).await);
     // Its snapshot has neither the row nor the pruning.
@@ -179,24 +181,14 @@ async fn pruning_lets_no_stale_token_pass() {
 }
 
 #[test(stores, multi_thread)]
-async fn the_floor_outlives_its_sequence_and_spares_the_current_leader() {
-    let site = installed().await;
-    let (client, keeper) = (client(&site).await, super::quiet(&site.url()).await);
-    let escaped = keeper.election("zürich\t100%").campaign().await.unwrap();
-    let (leader, later) = (
-        keeper.election("a").campaign().await.unwrap(),
-        super::lock(&keeper, "b").await,
-    );
-    let (old, new) = (leader.token().get(), later.token());
-    client.sql(&format!("SELECT fence('b', {new})")).await;
-    site.wait_for_rows("SELECT lockkeeper.prune_fence('0')", &["1"]).await;
+async fn the_floor_outlives_its_sequence() {
+    let client = client(&installed().await).await;
+    client.sql(&format!("SELECT fence('b', {OLD})")).await;
+    assert_eq!(client.sql("SELECT prune_fence('0')").await, ["1"]);
     // Logical replication does not carry a sequence. A token of another store does not lift the floor either.
     client.sql("SELECT setval('fence_floor', 1), fence('b', 5)").await;
-    for stale in [format!("'b', {old}"), format!("'a', {old} - 1")] {
-        let result = attempt(&client, &format!("SELECT fence({stale})")).await;
+    for name in ["a", "b"] {
+        let result = attempt(&client, &format!("SELECT fence('{name}', {OLD} - 1)")).await;
         assert_eq!(result, Err(STALE.to_owned()), "a stale token");
     }
-    assert_eq!(fenced(&client, &site.root, old, "").await, Ok(()));
-    let statement = format!("SELECT fence('zürich\t100%', {})", escaped.token());
-    assert_eq!(attempt(&client, &statement).await, Ok(()));
 }
