@@ -16,20 +16,20 @@ CREATE TYPE lockkeeper.batch AS (
 CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS text LANGUAGE sql
 RETURN set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
 
--- Marks a session as expired if it has run out of time, or is missing, or has had no heartbeat after `last_heartbeat`.
+-- Marks a session as expired if it has run out of time, or is missing, or its keeper closes it.
 -- Returns whether it did. It always writes and flushes, so a primary that is cut off from its standby cannot answer.
-CREATE FUNCTION lockkeeper.expire(ended bigint, last_heartbeat bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION lockkeeper.expire(ended bigint, is_closing boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM lockkeeper.flush_at_commit();
     INSERT INTO lockkeeper.session AS s VALUES (ended, '0', 'epoch') ON CONFLICT (id)
-    DO UPDATE SET expires_at = 'epoch' WHERE s.heartbeat <= last_heartbeat OR s.expires_at <= clock_timestamp();
+    DO UPDATE SET expires_at = 'epoch' WHERE is_closing OR s.expires_at <= clock_timestamp();
     RETURN FOUND;
 END $$;
 
 -- The reply to a session that has ended. It ends all holds of the keeper, so it is flushed too.
 CREATE FUNCTION lockkeeper.gone(me bigint) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM lockkeeper.expire(me, NULL);
+    PERFORM lockkeeper.expire(me, false);
     RETURN '"gone"';
 END $$;
 

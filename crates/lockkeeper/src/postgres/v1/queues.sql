@@ -19,23 +19,16 @@ $$;
 CREATE FUNCTION lockkeeper.ms_until(moment timestamptz) RETURNS bigint LANGUAGE sql STABLE
 RETURN greatest(0, ceil(1000 * date_part('epoch', moment - statement_timestamp())));
 
--- The milliseconds that a session has left. After a step back of the clock, its end lies further ahead than its timeout.
--- Then they count from now, and the number of its latest heartbeat follows.
-CREATE FUNCTION lockkeeper.expiry(session_id bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    s record;
+-- The milliseconds that a session has left.
+CREATE FUNCTION lockkeeper.expiry(session_id bigint) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    SELECT expires_at, timeout, heartbeat INTO s FROM lockkeeper.session WHERE id = session_id;
-    IF s.expires_at > clock_timestamp() + s.timeout THEN
-        RETURN ARRAY[lockkeeper.ms_until(statement_timestamp() + s.timeout), s.heartbeat];
-    END IF;
-    RETURN ARRAY[lockkeeper.ms_until(s.expires_at)];
+    RETURN lockkeeper.ms_until((SELECT expires_at FROM lockkeeper.session WHERE id = session_id));
 END $$;
 
 -- An entry as clients read it. It has no expiry in the reader's own session, and an age only for a reader without one.
 CREATE FUNCTION lockkeeper.describe(e lockkeeper.entry, reader bigint) RETURNS json LANGUAGE sql STABLE AS $$
     SELECT json_build_array(e.session, e.id, e.owner, e.role, e.position, e.token, e.tokens, e.text, CASE
-        WHEN e.role = 'cooldown' THEN ARRAY[lockkeeper.ms_until(e.cooldown_until)]
+        WHEN e.role = 'cooldown' THEN lockkeeper.ms_until(e.cooldown_until)
         WHEN e.session IS DISTINCT FROM reader THEN lockkeeper.expiry(e.session)
     END, CASE WHEN reader IS NULL THEN
         greatest(0, 1000 * date_part('epoch', statement_timestamp() - coalesce(e.granted_at, e.since)))::bigint
@@ -75,8 +68,7 @@ BEGIN
 END $$;
 
 -- The entries of a semaphore, where the permits before the owners' first are only counted. Those that the reader may have
--- to expire are still listed: all of an overdue session, one of the session that ends first, and one of each that a
--- step back of the clock has prolonged.
+-- to expire are still listed: all of an overdue session, and one of the session that ends first.
 CREATE FUNCTION lockkeeper.count_permits(
     wanted text, reader bigint, owners text[], OUT entries lockkeeper.entry[], OUT older bigint
 ) LANGUAGE plpgsql STABLE AS $$
@@ -86,7 +78,7 @@ DECLARE
     );
 BEGIN
     WITH holder AS MATERIALIZED (
-        SELECT session, places, coalesce(s.expires_at, 'epoch') AS expires_at, s.timeout FROM (
+        SELECT session, places, coalesce(s.expires_at, 'epoch') AS expires_at FROM (
             SELECT session, array_agg(ctid) AS places FROM lockkeeper.entry
             WHERE name = wanted AND is_shared AND position < first_own AND role = 'permit' GROUP BY session
         ) e LEFT JOIN LATERAL (SELECT * FROM lockkeeper.session WHERE id = e.session OFFSET 0) s ON true
@@ -94,7 +86,6 @@ BEGIN
     SELECT coalesce(sum(cardinality(places)), 0), ARRAY(SELECT e FROM lockkeeper.entry e WHERE ctid = ANY (ARRAY(
         SELECT unnest(places) FROM holder WHERE expires_at <= statement_timestamp()
         UNION ALL (SELECT places[1] FROM holder WHERE session <> reader ORDER BY expires_at LIMIT 1)
-        UNION ALL SELECT places[1] FROM holder WHERE expires_at > clock_timestamp() + timeout
     ))) INTO older, entries FROM holder;
     older := older - cardinality(entries);
     entries := entries || ARRAY(

@@ -103,7 +103,7 @@ BEGIN
         WHERE id = me AND expires_at > clock_timestamp();
         result.reply := CASE WHEN NOT FOUND THEN lockkeeper.gone(me) END;
     WHEN 'expire' THEN
-        result.reply := to_json(lockkeeper.expire(me, (request->>'last_heartbeat')::bigint));
+        result.reply := to_json(lockkeeper.expire(me, (request->>'is_closing')::boolean));
     WHEN 'purge' THEN
         result := lockkeeper.purge(me);
     WHEN 'cool_down' THEN

@@ -84,7 +84,7 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
             token: field::<Option<_>>(&row, 6)?.map(i64::cast_unsigned),
             tokens: field::<Option<_>>(&row, 7)?.map(i32::cast_unsigned),
             text: field(&row, 8)?,
-            expiry: Some(end.map_or(0, |end| ms(now, end)).into()),
+            ms_left: Some(end.map_or(0, |end| ms(now, end))),
             age_ms: Some(ms(start, now)),
         });
     }

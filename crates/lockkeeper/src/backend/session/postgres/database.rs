@@ -19,7 +19,7 @@ use super::error::MUST_COPY;
 use super::listen::keep_listening;
 use super::pool::{ConnectionPool, random_id};
 use super::primary::PrimarySearch;
-use super::rows::{RowKey, SnapshotRow, escape, is_overdue, unescape};
+use super::rows::{RowKey, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
 use super::watch::{PolledWatches, watch_limit};
 use crate::backend::session::snapshot::{Entry, Snapshot};
@@ -47,16 +47,13 @@ pub(super) struct PostgresDatabase {
     watch_tasks: OnceLock<oneshot::Sender<()>>,
     pub(super) next_session: AtomicI64,
     /// The sessions that a task is expiring, each with whether it was marked.
-    expiring: Mutex<HashMap<Expiring, Arc<SessionMark>>>,
+    expiring: Mutex<HashMap<i64, Arc<SessionMark>>>,
     is_reached: AtomicBool,
     /// Whether the last read without a session had to copy the tables.
     is_copying: AtomicBool,
     /// The copy for a listing of several pages, and when it was made. A copy for each name would take quadratic time.
     listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
-
-/// A session, and the heartbeat that may have been its last.
-type Expiring = (i64, Option<i64>);
 
 type SessionMark = SetOnce<Result<bool, StepError>>;
 
@@ -115,14 +112,13 @@ impl PostgresDatabase {
         Ok(count)
     }
 
-    /// Marks a session as expired if its time has passed, or it has had no heartbeat after `last_heartbeat`. Returns
-    /// whether its entries may be deleted.
+    /// Marks a session as expired if its time has passed, or if it `is_closing`. Returns whether its entries may be deleted.
     ///
     /// Without this flush, a primary that is cut off would free the locks of a holder that lives on at its successor.
     /// Only the client learns whether the flush was confirmed, so deleting takes another call.
-    pub(super) async fn mark(&self, session: i64, last_heartbeat: Option<i64>) -> Result<bool, StepError> {
+    pub(super) async fn mark(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
         self.flushed
-            .step(Some(session), "expire", json!({ "last_heartbeat": last_heartbeat }))
+            .step(Some(session), "expire", json!({ "is_closing": is_closing }))
             .await
     }
 
@@ -134,34 +130,11 @@ impl PostgresDatabase {
 
     /// Marks and purges another keeper's session in the background. Concurrent callers share that.
     pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
-        self.expire_after(None, (session, None))
-    }
-
-    /// Times those sessions of a snapshot by this machine's monotonic clock that the server's clock would expire late.
-    ///
-    /// A heartbeat proves its session for one timeout from its sending, and that was before this reply.
-    pub(super) fn time_sessions(self: &Arc<Self>, snapshot: &SnapshotRow) {
-        for entry in &snapshot.entries {
-            if let Some(expiry) = entry.expiry.filter(|expiry| expiry.heartbeat.is_some()) {
-                let timeout = Duration::from_millis(expiry.ms_left);
-                self.expire_after(Some(timeout + timeout / 100), (entry.session, expiry.heartbeat));
-            }
-        }
-    }
-
-    fn expire_after(
-        self: &Arc<Self>,
-        pause: Option<Duration>,
-        key @ (session, heartbeat): Expiring,
-    ) -> Arc<SessionMark> {
         let start = || {
             let (this, mark) = (Arc::clone(self), Arc::<SessionMark>::default());
             let result = Arc::clone(&mark);
             task::spawn(&Handle::current(), async move {
-                if let Some(pause) = pause {
-                    sleep(pause).await;
-                }
-                let marked = this.mark(session, heartbeat).await;
+                let marked = this.mark(session, false).await;
                 drop(result.set(marked.clone()));
                 let purged = if marked == Ok(true) {
                     this.purge(session).await
@@ -171,11 +144,11 @@ impl PostgresDatabase {
                 if let Err(error) = purged {
                     tracing::debug!(?error, "cannot remove an expired session");
                 }
-                lock(&this.expiring).remove(&key);
+                lock(&this.expiring).remove(&session);
             });
             mark
         };
-        Arc::clone(lock(&self.expiring).entry(key).or_insert_with(start))
+        Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
     }
 
     /// Returns up to `limit` escaped names in `from..to` in order. For a session, each appears once for each of its rows.

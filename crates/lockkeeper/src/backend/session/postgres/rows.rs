@@ -67,26 +67,8 @@ pub(super) struct EntryRow {
     pub(super) token: Option<u64>,
     pub(super) tokens: Option<u32>,
     pub(super) text: Option<String>,
-    pub(super) expiry: Option<RowExpiry>,
+    pub(super) ms_left: Option<u64>,
     pub(super) age_ms: Option<u64>,
-}
-
-/// The fields are in the order of `expiry` in the schema.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct RowExpiry {
-    pub(super) ms_left: u64,
-    /// The session's latest heartbeat, if the server's clock has stepped back and will not expire it in time.
-    #[serde(default)]
-    pub(super) heartbeat: Option<i64>,
-}
-
-impl From<u64> for RowExpiry {
-    fn from(ms_left: u64) -> Self {
-        Self {
-            ms_left,
-            heartbeat: None,
-        }
-    }
 }
 
 impl EntryRow {
@@ -108,8 +90,8 @@ impl EntryRow {
             position: self.position,
             token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
             text: self.text.as_deref().map(unescape),
-            session: self.expiry.map(|_| format!("session {}", self.session)),
-            time_left: self.expiry.map(|expiry| Duration::from_millis(expiry.ms_left)),
+            session: self.ms_left.map(|_| format!("session {}", self.session)),
+            time_left: self.ms_left.map(Duration::from_millis),
             // The schema does not note when a reader has stopped waiting.
             held_for: self
                 .age_ms

@@ -129,7 +129,6 @@ impl PostgresSession {
                 self.database.watches.after_own_change(&escape(change.name.as_str()));
             }
         }
-        reply.snapshots.iter().for_each(|row| self.database.time_sessions(row));
         let snapshots = reply.snapshots.into_iter().zip(changes);
         Ok(Committed {
             is_applied: reply.is_applied,
@@ -352,7 +351,7 @@ impl Session for PostgresSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
-            match self.database.mark(self.id, Some(i64::MAX)).await {
+            match self.database.mark(self.id, true).await {
                 Ok(_) => self.database.purge(self.id).await,
                 Err(error) if error == session_gone() => Ok(()),
                 Err(error) => Err(error),

@@ -92,7 +92,7 @@ fn stored(session: i64, row: AdditionRow, first: u64, count: u64) -> EntryRow {
         token: EXCLUSIVE_ROLES.contains(&row.role).then_some(first),
         tokens: count.try_into().ok(),
         text: row.text,
-        expiry: None,
+        ms_left: None,
         age_ms: None,
     }
 }

@@ -121,20 +121,6 @@ async fn holder_behind(relay: &Relay) -> MutexGuard {
 }
 
 #[test(long, multi_thread)]
-async fn a_dead_holder_loses_its_lock_after_the_clock_steps_back() {
-    needs!(Need::CCompiler);
-    let server = PostgresServer::builder().own_clock().start().await;
-    let relay = server.relay();
-    let guard = holder_behind(&relay).await;
-    relay.hold();
-    server.set_clock(-3_600_000);
-    let next = timeout(3 * LEASE, lock(&quiet(&server.url()).await, "a")).await;
-    let next = next.expect("the dead holder keeps its lock");
-    assert_eq!(guard.remaining(), Duration::ZERO, "two holders");
-    assert!(next.token() > guard.token(), "a token has fallen");
-}
-
-#[test(long, multi_thread)]
 async fn a_live_holder_keeps_its_lock_after_the_clock_steps_back() {
     needs!(Need::CCompiler);
     let server = PostgresServer::builder().own_clock().start().await;

@@ -266,15 +266,3 @@ async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
     .await;
     drop(pool(&other).try_acquire_many(50).await.unwrap());
 }
-
-#[test(stores, multi_thread)]
-async fn after_a_step_back_of_the_clock_every_holder_of_permits_is_listed() {
-    let site = site().await;
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
-    let listed =
-        "INSERT INTO lockkeeper.session SELECT n, '30s', now() + n * interval '1h' FROM generate_series(1, 20) n;
-        INSERT INTO lockkeeper.entry (session, id, position, is_shared, owner, name, role)
-        SELECT n % 20 + 1, n, n, true, n, 'pool', 'permit' FROM generate_series(1, 60) n;
-        SELECT cardinality(entries), older FROM lockkeeper.count_permits('pool', 99, '{}')";
-    assert_eq!(site.sql(listed).await, ["20|40"]);
-}
