@@ -73,7 +73,7 @@ pub enum Command {
     Console(Box<ConsoleArguments>),
     /// Force-unlock a lock, regardless of its holder
     Unlock(UnlockArguments),
-    /// Try each kind of lock on this server, and report what weakens its guarantees
+    /// Try a lock on this server, and report what weakens its guarantees
     Doctor(DoctorArguments),
     /// List the Lua scripts for Redis, or load them for users who lack the permission
     Scripts(ScriptsArguments),

@@ -42,7 +42,7 @@ pub struct FindingReport {
 pub struct TrialReport {
     /// What was tried, such as `renewal`.
     pub what: String,
-    /// `works`, `slow`, `forbidden`, `unsupported` or `fails`.
+    /// `works`, `slow`, `forbidden` or `fails`.
     pub verdict: String,
     /// What was observed, or the cause of the failure.
     pub detail: String,
@@ -122,12 +122,7 @@ fn write_server(out: &mut dyn Write, server: &DiagnosisReport, paint: Paint) -> 
         writeln!(out, "  {verdict} {what:<18}  {}", sanitized(detail))?;
     }
     if server.findings.is_empty() {
-        let summary = if server.trials.iter().any(|trial| trial.verdict == "slow") {
-            paint.yellow("Some trials were slow. No setting explains that, so check the load and the network.")
-        } else {
-            paint.green("No problems found on this server.")
-        };
-        return writeln!(out, "\n{summary}");
+        return writeln!(out, "\n{}", paint.green("No problems found on this server."));
     }
     for finding in &server.findings {
         let severity = match finding.severity.as_str() {
@@ -189,8 +184,6 @@ mod tests {
         let mut good = report();
         good.findings.clear();
         assert!(printed(&good, false).ends_with("\nNo problems found on this server.\n"));
-        good.trials[0].verdict = "slow".to_owned();
-        assert!(printed(&good, false).contains("\nSome trials were slow."));
     }
 
     #[test]

@@ -42,7 +42,7 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
         "{printed}"
     );
     assert!(printed.contains("Set appendonly yes."), "{printed}");
-    assert!(printed.contains("  works       renewal  "), "{printed}");
+    assert!(printed.contains("  works       mutex  "), "{printed}");
 
     let broken = RedisServer::builder()
         .max_memory(100_000_000)

@@ -1,6 +1,6 @@
-//! The doctor: reads the servers' settings, and tries on them what the library promises.
+//! The doctor: reads the servers' settings, and tries a lock on them.
 //!
-//! `redis` and `session` check the settings. The [`trials`] use the ordinary objects, so they are the same on every
+//! `redis` and `session` check the settings. The [`trials`] use an ordinary mutex, so they are the same on every
 //! deployment. Both write into the [`report`]. No other module depends on this one.
 
 #[cfg(feature = "redis")]
@@ -10,19 +10,20 @@ pub(crate) mod report;
 mod session;
 mod trials;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use self::report::{Diagnosis, Findings};
-use self::trials::TrialPlan;
+use self::report::{Diagnosis, Findings, SettingsReport};
 use crate::base::name::Name;
 use crate::base::per_server::PerServer;
 use crate::base::process::ProcessId;
 use crate::error::Error;
 use crate::keeper::{KeeperBuilder, StoreUrl};
 
+/// How many names the trials use. That is enough to reach several shards behind one address.
+const TRIAL_NAMES: usize = 8;
+
 impl KeeperBuilder {
-    /// Tries each object on the deployment at `url`, and checks which guarantee its settings give.
+    /// Tries a mutex on the deployment at `url`, and checks which guarantee its settings give.
     ///
     /// The first diagnosis covers the whole deployment and has the [trials](Diagnosis::trials). One for each master or
     /// member follows, if there are several. This takes a few seconds. Must be called on a tokio runtime.
@@ -41,7 +42,7 @@ impl KeeperBuilder {
     /// one is a finding, not an error.
     ///
     /// # Cancelling
-    /// The trials continue in a task of the current runtime, and then clean up.
+    /// The locks of the trials are released in the background.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -63,62 +64,40 @@ fn diagnose<'a>(
 ) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
         let url = StoreUrl::parse(url)?;
-        let mut plan = None;
+        let mut names = Vec::new();
         if let Some(name) = name {
-            let prefix = format!("{}:doctor-{}:", Name::new(name)?.as_str(), ProcessId::random());
-            let (builder, url) = (builder.clone(), url.clone());
-            plan = Some(TrialPlan { builder, url, prefix });
+            let start = format!("{}:doctor-{}", Name::new(name)?.as_str(), ProcessId::random());
+            names.extend((0..TRIAL_NAMES).map(|number| format!("{start}:{number}")));
+            Name::new(&names[0])?;
         }
-        let (mut diagnoses, trying) = match url.has_sessions() {
+        let (mut diagnoses, allows_trials) = match url.has_sessions() {
             #[cfg(feature = "redis")]
-            false => on_redis(&builder, &url, plan).await,
+            false => on_redis(&builder, &url, names.first()).await,
             #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
-            true => on_sessions(builder, &url, plan).await,
+            true => session::diagnose(builder.clone(), url.reveal()).await,
             #[allow(unreachable_patterns, reason = "it depends on the features")]
-            _ => Err::<Prepared, _>(Error::Closed),
+            _ => Err::<SettingsReport, _>(Error::Closed),
         }?;
-        if let Some(trying) = trying {
-            let (trials, access) = tokio::spawn(trying).await.map_err(|_| Error::Closed)?;
-            let whole = &mut diagnoses[0];
-            let mut out = Findings(std::mem::take(&mut whole.findings));
-            trials::judge(&trials, &access, &mut out);
-            (whole.trials, whole.findings) = (trials, out.0);
+        if allows_trials && !names.is_empty() {
+            let mut out = Findings::default();
+            diagnoses[0].trials = trials::run(builder, &url, &names, &mut out).await;
+            diagnoses[0].add(out);
         }
         Ok(diagnoses)
     })
 }
 
-/// The diagnoses of the settings, and the trials, which have not started.
-type Prepared = (
-    Vec<Diagnosis>,
-    Option<BoxFuture<'static, (Vec<report::Trial>, trials::Access)>>,
-);
-
 #[cfg(feature = "redis")]
-async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, plan: Option<TrialPlan>) -> Result<Prepared, Error> {
+async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>) -> Result<SettingsReport, Error> {
     let mut deployment = builder.redis_deployment(crate::backend::redis::Deployment::from_url(url.reveal())?)?;
-    if let Some(plan) = &plan {
-        deployment.prefix().name(&plan.longest_name())?;
+    let name = name
+        .map(|name| deployment.prefix().name(&format!("{name}:commands")))
+        .transpose()?;
+    let (mut diagnoses, masters) = redis::diagnose(deployment).await?;
+    if let Some(name) = name {
+        // The task deletes its key even if the caller is gone.
+        let checked = tokio::spawn(masters.check_commands(name)).await;
+        diagnoses[0].add(checked.map_err(|_| Error::Closed)?);
     }
-    let (diagnoses, masters) = redis::diagnose(deployment).await?;
-    let run = |plan: TrialPlan| async move {
-        let access = masters.check_access(&plan.name("commands")).await;
-        let names = trials::LEAVING_KEYS.map(|trial| plan.name(trial));
-        (plan.run(&access, masters.sweep(&names).boxed()).await, access)
-    };
-    Ok((diagnoses, plan.map(|plan| run(plan).boxed())))
-}
-
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
-async fn on_sessions(builder: KeeperBuilder, url: &StoreUrl, plan: Option<TrialPlan>) -> Result<Prepared, Error> {
-    if let Some(plan) = &plan {
-        Name::new(&plan.longest_name())?;
-    }
-    let (diagnoses, allows_trials) = session::diagnose(builder, url.reveal()).await?;
-    let plan = plan.filter(|_| allows_trials);
-    let run = |plan: TrialPlan| async move {
-        let access = trials::Access::default();
-        (plan.run(&access, Box::pin(async { Ok(()) })).await, access)
-    };
-    Ok((diagnoses, plan.map(|plan| run(plan).boxed())))
+    Ok((diagnoses, true))
 }

@@ -1,5 +1,6 @@
 //! The result of diagnosing a deployment, and the list in which the checks collect their findings.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 /// The diagnosis of one server, or of a quorum, cluster or ensemble as a whole.
@@ -43,6 +44,11 @@ impl Diagnosis {
         Self::new(server, "unknown".to_owned(), None, out)
     }
 
+    pub(super) fn add(&mut self, findings: Findings) {
+        self.findings.extend(findings.0);
+        self.findings.sort_by_key(|finding| Reverse(finding.severity));
+    }
+
     /// Returns the highest severity among the findings.
     #[must_use]
     pub fn worst(&self) -> Option<Severity> {
@@ -50,11 +56,14 @@ impl Diagnosis {
     }
 }
 
+/// The diagnoses of the settings, and whether the trials may run.
+pub(super) type SettingsReport = (Vec<Diagnosis>, bool);
+
 /// The result of trying one object or mechanism on a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Trial {
-    /// What was tried, such as `fair mutex` or `renewal`.
+    /// What was tried, such as `mutex` or `signal`.
     pub what: &'static str,
     /// Whether it works.
     pub verdict: Verdict,
@@ -68,25 +77,22 @@ pub struct Trial {
 pub enum Verdict {
     /// It works.
     Works,
-    /// It works, but a call took over 500 ms, or waiters depend on their timers.
+    /// It works, but waiters depend on their timers.
     Slow,
-    /// This user lacks a permission to start using it.
+    /// This user lacks a permission for it.
     Forbidden,
-    /// This kind of deployment does not offer it.
-    Unsupported,
     /// It does not work.
     Fails,
 }
 
 impl Verdict {
-    /// Returns `works`, `slow`, `forbidden`, `unsupported` or `fails`.
+    /// Returns `works`, `slow`, `forbidden` or `fails`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Works => "works",
             Self::Slow => "slow",
             Self::Forbidden => "forbidden",
-            Self::Unsupported => "unsupported",
             Self::Fails => "fails",
         }
     }

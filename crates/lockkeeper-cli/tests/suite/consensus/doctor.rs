@@ -37,21 +37,13 @@ async fn a_single_member_is_a_warning(store: Store) {
 }
 
 #[test(multi_thread, timed = [Store::Etcd], long = [Store::ZooKeeper])]
-async fn everything_is_tried_and_nothing_is_left(store: Store) {
+async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
     let ensemble = Ensemble::shared(store).await;
     let root = ensemble.fresh_root();
     let report: Value = serde_json::from_str(&expect(80, &(ensemble.url() + &root), "doctor --json")).unwrap();
     let trials = report["servers"][0]["trials"].as_array().unwrap();
-    let others = trials
-        .iter()
-        .filter(|trial| trial["verdict"] != "works" && trial["verdict"] != "slow");
-    let others: Vec<_> = others.map(|trial| &trial["what"]).collect();
-    assert_eq!(
-        others,
-        ["plain mutex", "fenced mutex", "counting semaphore"],
-        "{report:#}"
-    );
-    assert_eq!(trials.len(), 16);
+    let verdicts = Vec::from_iter(trials.iter().map(|trial| &trial["verdict"]));
+    assert_eq!(verdicts, ["works"; 2], "{report:#}");
     if store == Store::Etcd {
         return assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
     }

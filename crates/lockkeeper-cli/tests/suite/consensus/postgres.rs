@@ -61,21 +61,16 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
 }
 
 #[test(long, multi_thread)]
-async fn the_doctor_tries_everything_and_warns_of_an_asynchronous_standby() {
+async fn the_doctor_tries_a_lock_and_warns_of_an_asynchronous_standby() {
     let server = PostgresServer::builder().setting("fsync", "on").start().await;
     assert_contains(&expect(0, &server.url(), "doctor"), "[trials-skipped]");
     expect(0, &server.url(), "run job -- true");
     let report: Value = serde_json::from_str(&expect(0, &server.url(), "doctor --json")).unwrap();
     let found = &report["servers"][0];
     assert_eq!(found["guarantee"]["deployment"], "one PostgreSQL server", "{report:#}");
-    let trials = found["trials"].as_array().unwrap().iter();
-    let others = trials.filter(|trial| trial["verdict"] != "works" && trial["verdict"] != "slow");
-    let others = Vec::from_iter(others.map(|trial| &trial["what"]));
-    assert_eq!(
-        others,
-        ["plain mutex", "fenced mutex", "counting semaphore"],
-        "{report:#}"
-    );
+    let trials = found["trials"].as_array().unwrap();
+    let verdicts = Vec::from_iter(trials.iter().map(|trial| &trial["verdict"]));
+    assert_eq!(verdicts, ["works"; 2], "{report:#}");
     let rows = "SELECT name FROM lockkeeper.entry UNION ALL SELECT name FROM lockkeeper.record";
     assert_eq!(server.sql(rows).await, [""; 0]);
 

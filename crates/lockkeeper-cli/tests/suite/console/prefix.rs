@@ -4,11 +4,12 @@ use super::listing::listed;
 use super::stage::{Console, JAVA, TIMEOUT, execute, exists, run, text};
 use super::unlock::{records, send, unlock_request};
 use super::watching::{next, watching};
-use lockkeeper::{Error, Keeper, Refusal};
+use lockkeeper::{Error, Keeper, Layout, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, wait_until, with_parameters};
 use redis::cmd;
 use serde_json::Value;
 use std::collections::HashMap;
+use std::time::Duration;
 
 /// The commands with which `doctor` reads settings and lists names. The last one is optional, and new in Redis 7.2.
 const NOT_FOR_SERVICES: [&str; 7] = [
@@ -38,6 +39,37 @@ async fn confine(url: &str, servers: &[&RedisServer]) -> String {
     url.replace("://", "://app:hunter2@")
 }
 
+/// Acquires each object, lets a second keeper wait for it, and releases it. The server logs what it forbids.
+async fn use_every_object(url: &str, start: &str) {
+    let url = with_parameters(url, "connect-limit=20s");
+    let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).expect("a server");
+    let name = |object: &str| format!("{start}:{object}");
+    let wait = Duration::from_millis(200);
+    macro_rules! compete {
+        ($object:ident, $($hold:ident($($h:expr)?)).+, $($wait:ident($($w:expr)?)).+) => {{
+            let name = name(stringify!($object));
+            let held = holder.$object(&name)$(.$hold($($h)?))+.await;
+            drop(waiter.$object(&name).max_wait(wait)$(.$wait($($w)?))+.await);
+            drop(held);
+        }};
+    }
+    compete!(mutex, try_lock(), lock());
+    compete!(fenced_mutex, try_lock(), lock());
+    compete!(fair_mutex, try_lock(), lock());
+    compete!(job_lock, try_start(), try_start());
+    compete!(rwlock, read(), write());
+    compete!(semaphore, permits(1).acquire(), acquire());
+    compete!(counting_semaphore, try_set_permits(1), acquire(2));
+    compete!(election, campaign(), campaign());
+    compete!(latch, try_set_count(1), wait());
+    drop(holder.latch(name("latch")).count_down().await);
+    drop(holder.counting_semaphore(name("counting_semaphore")).release(1).await);
+    drop(holder.mutex(name("plain")).layout(Layout::Plain).try_lock().await);
+    let [one, other] = [&holder, &waiter].map(|keeper| keeper.barrier(name("barrier"), 2).max_wait(TIMEOUT));
+    drop(tokio::join!(one.wait(), other.wait()));
+    let _reports = tokio::join!(holder.close(), waiter.close());
+}
+
 /// Checks that the confined user can use every object, with and without a hash tag, but no other prefix.
 async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&RedisServer]) {
     let url = confine(&with_parameters(bare_url, parameters), servers).await;
@@ -46,21 +78,15 @@ async fn the_printed_rule_works(bare_url: &str, parameters: &str, servers: &[&Re
         wait_until("each trial has its verdict", TIMEOUT * 4, async || {
             let output = run(&url, &["doctor", "--json", "--name", name]);
             let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let is_right = |trial: &Value| match trial["what"].as_str() {
-                Some("listing") => trial["verdict"] == "forbidden",
-                // Redisson's layout puts the channel of such a latch into another slot.
-                Some("latch") if url.contains("cluster") && name.contains('{') => true,
-                _ => matches!(trial["verdict"].as_str(), Some("works" | "slow" | "unsupported")),
-            };
+            let is_right = |trial: &Value| trial["verdict"] == "works";
             match report["servers"][0]["trials"].as_array() {
-                Some(trials) if trials.len() >= 16 && trials.iter().all(is_right) => Ok(()),
+                Some(trials) if trials.len() == 2 && trials.iter().all(is_right) => Ok(()),
                 _ => Err(output),
             }
         })
         .await;
+        use_every_object(&url, name).await;
     }
-    // The trials write no process record.
-    Keeper::connect(&url).await.expect("a server").close().await;
     // Some refusals only slow a call down, so the verdicts do not show them.
     for server in servers {
         for entry in server

@@ -1,4 +1,4 @@
-//! What the trials need to know from each master, and cannot learn through a keeper.
+//! Finds the commands that a user lacks, and the objects that need them.
 //!
 //! A script's error does not say which command was forbidden, and a service's user may not read its own ACL rules. So
 //! the doctor sends each command by itself, on a key of its own.
@@ -6,14 +6,15 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use redis::{Value, cmd};
+use redis::cmd;
 
 use super::permissions::{OBJECT_NEEDS, service_commands, spelled};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::base::name::Name;
-use crate::doctor::trials::{Access, lacks_command};
-use crate::engine::{FENCED_MUTEX, MUTEX, Target};
+use crate::doctor::report::Findings;
+use crate::doctor::report::Severity::{Note, Warning};
+use crate::engine::{MUTEX, Target};
 use crate::error::{Error, Refusal};
 
 /// A keeper works without these.
@@ -21,6 +22,9 @@ const OPTIONAL: [&str; 2] = ["client|setname", "script|load"];
 
 /// Each object needs one of these two.
 const DELETING: [&str; 2] = ["unlink", "del"];
+
+/// Stands for the objects that need a command which no script runs.
+const EVERY_OBJECT: &str = "every object";
 
 /// No command of the library needs more.
 const MAX_ARGUMENTS: usize = 4;
@@ -34,78 +38,67 @@ pub(in crate::doctor) struct Masters {
 }
 
 impl Masters {
-    /// Tries the commands and the pub/sub connection on each master. No other client may use `name`.
-    pub(in crate::doctor) async fn check_access(&self, name: &str) -> Access {
-        let mut access = Access::default();
-        let Some(name) = self.stored(name) else { return access };
+    /// Tries the commands on each master. No other client may use `name`.
+    pub(in crate::doctor) async fn check_commands(self, name: Name) -> Findings {
         let target = Target::new(&MUTEX, name);
         let mut commands = service_commands(&self.nodes, self.is_sharded);
         commands.retain(|command| !OPTIONAL.contains(&&**command));
         commands.insert("scan".to_owned());
-        let results = join_all(self.nodes.iter().map(|node| try_commands(node, &commands, &target))).await;
-        for (errors, ping) in results.into_iter().flatten() {
-            for (command, error) in errors {
-                if lacks_command(&error) {
-                    access.missing.insert(command.to_owned());
-                }
-                let is_refused = lacks_command(&error) || refusal_of(&error) == Some(Refusal::Permission);
-                if is_refused && command == spelled("subscribe", self.is_sharded) {
-                    access.subscription_error = Some(error);
-                }
-            }
-            access.heartbeat = access.heartbeat.filter(Result::is_err).or(Some(ping));
+        let results = join_all(self.nodes.iter().map(|node| missing_on(node, &commands, &target))).await;
+        let missing = BTreeSet::from_iter(results.into_iter().flatten().flatten());
+        let mut out = Findings::default();
+        if !missing.is_empty() {
+            self.report(&missing, &mut out);
         }
-        let is_missing = |command: &String| access.missing.contains(&spelled(command, self.is_sharded));
-        let affected = OBJECT_NEEDS
-            .iter()
-            .filter(|needs| needs.commands.iter().any(is_missing));
-        access.affected = affected.map(|needs| &*needs.object).collect();
-        access
+        out
     }
 
-    /// Deletes what no keeper removes: each name's key, which a listing would show until it expires, and the token that
-    /// a fenced mutex leaves for Redisson, which never expires.
-    pub(in crate::doctor) async fn sweep(&self, names: &[String]) -> Result<(), Error> {
-        let mut keys = Vec::new();
-        for name in names.iter().filter_map(|name| self.stored(name)) {
-            let target = Target::new(&FENCED_MUTEX, name);
-            keys.extend([target.name.stored(), target.peer_token_key()].map(str::to_owned));
-        }
-        let keys = &keys;
-        let on_node = |node| async move {
-            let connection = AdminConnection::open(node).await?;
-            let results = join_all(keys.iter().map(|key| delete(&connection, key))).await;
-            results.into_iter().collect::<Result<(), Error>>()
-        };
-        join_all(self.nodes.iter().map(on_node)).await.into_iter().collect()
+    fn report(&self, missing: &BTreeSet<&str>, out: &mut Findings) {
+        let rules = Vec::from_iter(missing.iter().map(|command| format!("+{command}"))).join(" ");
+        let objects = BTreeSet::from_iter(missing.iter().flat_map(|command| self.objects_that_need(command)));
+        // A service may lack the commands of objects that it does not use, but nearly all use the mutex.
+        let is_common = objects.contains(EVERY_OBJECT) || objects.contains(&*MUTEX.to_string());
+        let found = format!("this user lacks {rules}, for: {}", Vec::from_iter(objects).join(", "));
+        out.add(if is_common { Warning } else { Note }, "missing-commands", &found)
+            .why("A service needs the commands of the objects that it uses, some of them only under contention.")
+            .remedy("Grant them with ACL SETUSER, on each master and replica. A renamed command needs its name back.");
     }
 
-    fn stored(&self, name: &str) -> Option<Name> {
-        self.nodes.first()?.prefix.name(name).ok()
+    fn objects_that_need(&self, command: &str) -> Vec<&'static str> {
+        let is_same = |needed: &String| spelled(needed, self.is_sharded) == command;
+        let needing = OBJECT_NEEDS.iter().filter(|needs| needs.commands.iter().any(is_same));
+        let objects = Vec::from_iter(needing.map(|needs| &*needs.object));
+        if objects.is_empty() {
+            vec![EVERY_OBJECT]
+        } else {
+            objects
+        }
     }
 }
 
-type CommandErrors<'a> = Vec<(&'a str, Error)>;
-
-/// Returns the commands that failed, and the result of a ping on the connection, which has subscribed by then.
-async fn try_commands<'a>(
+/// Returns the commands that a master forbids or does not know.
+async fn missing_on<'a>(
     node: &RedisConfig,
     commands: &'a BTreeSet<String>,
     target: &Target,
-) -> Result<(CommandErrors<'a>, Result<(), Error>), Error> {
+) -> Result<Vec<&'a str>, Error> {
     let connection = &AdminConnection::open(node).await?;
-    let send = |command: &'a str| async move { Some((command, try_command(connection, command, target).await.err()?)) };
-    let mut errors = Vec::from_iter(join_all(DELETING.map(send)).await.into_iter().flatten());
+    let send = |command: &'a str| async move {
+        let error = try_command(connection, command, target).await.err()?;
+        lacks_command(&error).then_some(command)
+    };
+    let mut missing = Vec::from_iter(join_all(DELETING.map(send)).await.into_iter().flatten());
     // Some commands create the key, so they are sent only if it can be deleted.
-    if errors.iter().filter(|(_, error)| lacks_command(error)).count() < DELETING.len() {
-        let others = commands
-            .iter()
-            .map(String::as_str)
-            .filter(|command| !DELETING.contains(command));
-        errors.extend(join_all(others.map(send)).await.into_iter().flatten());
-        drop(delete(connection, target.name.stored()).await);
+    if let Some(delete) = DELETING.iter().find(|command| !missing.contains(command)) {
+        missing.extend(
+            join_all(commands.iter().map(String::as_str).map(send))
+                .await
+                .into_iter()
+                .flatten(),
+        );
+        drop(connection.request(cmd(delete).arg(target.name.stored())).await);
     }
-    Ok((errors, connection.request(&cmd("PING")).await.map(drop)))
+    Ok(missing)
 }
 
 /// Sends a command with as few arguments as it accepts, because the server counts them before it checks permissions.
@@ -129,23 +122,14 @@ async fn try_command(connection: &AdminConnection, command: &str, target: &Targe
     Ok(())
 }
 
-/// Deletes a key, unless it belongs to another master or this user could not have written it.
-async fn delete(connection: &AdminConnection, key: &str) -> Result<(), Error> {
-    match connection.request(cmd("EXISTS").arg(key)).await {
-        Ok(Value::Int(0)) => return Ok(()),
-        Err(error) if refusal_of(&error) == Some(Refusal::Slot) => return Ok(()),
-        Err(error) if refusal_of(&error) == Some(Refusal::Permission) && !lacks_command(&error) => return Ok(()),
-        _ => {}
-    }
-    if connection.request(cmd("UNLINK").arg(key)).await.is_err() {
-        connection.request(cmd("DEL").arg(key)).await?;
-    }
-    Ok(())
-}
-
-const fn refusal_of(error: &Error) -> Option<Refusal> {
-    match error {
-        Error::Refused { refusal, .. } => Some(*refusal),
-        _ => None,
+/// Whether Redis refused a command, rather than a key or a channel.
+fn lacks_command(error: &Error) -> bool {
+    let Error::Refused { refusal, detail, .. } = error else {
+        return false;
+    };
+    match refusal {
+        Refusal::Permission => !detail.contains(" key") && !detail.contains(" channel"),
+        Refusal::Unsupported => detail.contains("command"),
+        _ => false,
     }
 }

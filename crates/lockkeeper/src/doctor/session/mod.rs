@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use super::report::Severity::Note;
-use super::report::{Diagnosis, Findings};
+use super::report::{Findings, SettingsReport};
 use crate::backend::session::SessionEngine;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
@@ -29,9 +29,6 @@ use crate::keeper::KeeperBuilder;
 
 /// The timeout that a session was granted, and the findings about it.
 type SessionFacts = (Duration, Findings);
-
-/// The diagnoses, and whether the trials may run.
-type SettingsReport = (Vec<Diagnosis>, bool);
 
 /// Returns the diagnosis of the whole deployment, followed by those of its members.
 pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<SettingsReport, Error> {

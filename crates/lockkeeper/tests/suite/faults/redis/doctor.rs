@@ -1,12 +1,8 @@
 //! The doctor's trials, on healthy deployments and on servers that lack something.
 
-use std::time::Duration;
-
 use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{
-    ManagedRedis, Matcher, Proxy, RedisServer, Restriction, independent_masters, wait_until, with_parameters,
-};
+use lockkeeper_testkit::{ManagedRedis, RedisServer, Restriction, independent_masters, with_parameters};
 
 use super::cluster::patient_cluster;
 use crate::fixture::bed::CLOCK_KEY;
@@ -21,11 +17,6 @@ async fn diagnose(url: &str) -> Diagnosis {
         .unwrap()
         .into_vec()
         .remove(0)
-}
-
-fn with_verdict(report: &Diagnosis, verdict: Verdict) -> Vec<&'static str> {
-    let trials = report.trials.iter().filter(|trial| trial.verdict == verdict);
-    trials.map(|trial| trial.what).collect()
 }
 
 fn severity(report: &Diagnosis, id: &str) -> Option<Severity> {
@@ -43,16 +34,14 @@ fn assert_trial(report: &Diagnosis, what: &str, verdict: Verdict, detail: &str) 
     assert!(is_expected, "{what}: {report:#?}");
 }
 
-/// The objects may be slow, because the machine may be busy.
 #[track_caller]
 fn assert_healthy(report: &Diagnosis) {
-    for id in ["cannot-lock", "cannot-operate", "permissions", "missing-commands"] {
+    for id in ["cannot-lock", "permissions", "missing-commands"] {
         assert_eq!(severity(report, id), None, "{report:#?}");
     }
-    for what in ["renewal", "signal", "clean-up"] {
+    for what in ["mutex", "signal"] {
         assert_trial(report, what, Verdict::Works, "");
     }
-    assert!(report.trials.len() >= 16, "{report:#?}");
 }
 
 async fn lasting_keys(server: &RedisServer) -> Vec<String> {
@@ -84,7 +73,6 @@ async fn everything_works_on_one_server() {
     let server = RedisServer::start();
     let report = diagnose(&server.url()).await;
     assert_healthy(&report);
-    assert_eq!(with_verdict(&report, Verdict::Unsupported), [""; 0]);
     assert!(server.calls("ping").await > 0);
     assert_all_expires([&server]).await;
 }
@@ -97,16 +85,15 @@ async fn everything_works_on_a_cluster() {
 
     // One node alone refuses most names.
     let report = diagnose(&cluster.master(0).url()).await;
-    assert_trial(&report, "renewal", Verdict::Fails, "redis+cluster://");
+    assert_trial(&report, "mutex", Verdict::Fails, "redis+cluster://");
     assert_all_expires(cluster.nodes()).await;
 }
 
 #[test(stores)]
-async fn a_quorum_names_what_it_does_not_offer() {
+async fn everything_works_on_a_quorum() {
     let (servers, url) = independent_masters(3);
     let report = diagnose(&url).await;
     assert_healthy(&report);
-    assert_trial(&report, "semaphore", Verdict::Unsupported, "use one server");
     assert_all_expires(&servers).await;
 }
 
@@ -117,13 +104,13 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let rules: Vec<_> = rules.split_once("```").unwrap().0.split_whitespace().collect();
     let (server, url) = user(&rules.join(" "));
     let report = diagnose(&with_parameters(&url, "prefix=shop:")).await;
-    assert_eq!(with_verdict(&report, Verdict::Fails), [""; 0], "{report:#?}");
-    assert_eq!(severity(&report, "permissions"), Some(Severity::Note));
-    let forbidden = with_verdict(&report, Verdict::Forbidden);
-    assert!(
-        forbidden.contains(&"fair mutex") && !forbidden.contains(&"mutex"),
+    assert_trial(&report, "signal", Verdict::Works, "");
+    assert_eq!(
+        severity(&report, "missing-commands"),
+        Some(Severity::Note),
         "{report:#?}"
     );
+    assert!(format!("{report:?}").contains("fair mutex"), "{report:#?}");
     assert!(!format!("{report:?}").contains("hunter2"));
     assert_all_expires([&server]).await;
 
@@ -137,26 +124,20 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
 }
 
 #[test(wire = ["-pexpire"], stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-lpos"], long = ["-evalsha"])]
-async fn a_missing_command_is_named_once(lacking: &'static str) {
+async fn a_missing_command_is_named(lacking: &'static str) {
     use Severity::{Note, Serious, Warning};
     let (what, verdict, wanted) = match lacking {
-        "-subscribe" => ("signal", Verdict::Slow, Note),
-        "-ping" => ("heartbeat", Verdict::Slow, Note),
-        "-publish" => ("signal", Verdict::Slow, Warning),
-        "-scan" => ("listing", Verdict::Forbidden, Note),
-        "-lpos" => ("renewal", Verdict::Works, Note),
-        _ => ("renewal", Verdict::Forbidden, Serious),
+        "-subscribe" | "-publish" => ("signal", Verdict::Slow, Warning),
+        "-ping" => ("mutex", Verdict::Works, Warning),
+        "-scan" | "-lpos" => ("mutex", Verdict::Works, Note),
+        _ => ("mutex", Verdict::Forbidden, Warning),
     };
     let (server, url) = user(&format!("~* &* +@all {lacking}"));
     let report = diagnose(&(url + if lacking == "-wait" { "?replicas=1" } else { "" })).await;
     let printed = format!("{report:#?}");
     assert!(severity(&report, "missing-commands") >= Some(wanted), "{printed}");
     assert!(
-        printed.contains(&format!("\"this user lacks {}\"", lacking.replace('-', "+"))),
-        "{printed}"
-    );
-    assert!(
-        !printed.contains("NOPERM") && !printed.contains("can't run"),
+        printed.contains(&format!("\"this user lacks {}, for: ", lacking.replace('-', "+"))),
         "{printed}"
     );
     if lacking != "-hdel -unlink" {
@@ -164,7 +145,7 @@ async fn a_missing_command_is_named_once(lacking: &'static str) {
     }
     assert_eq!(
         severity(&report, "cannot-lock").or(severity(&report, "permissions")),
-        None,
+        (verdict == Verdict::Forbidden).then_some(Serious),
         "{printed}"
     );
     if verdict == Verdict::Slow {
@@ -243,7 +224,7 @@ async fn a_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluster() {
 async fn a_forbidden_channel_is_not_taken_for_a_missing_command() {
     let (_server, url) = user("~* resetchannels +@all");
     let report = diagnose(&url).await;
-    assert_trial(&report, "signal", Verdict::Slow, "NOPERM");
+    assert_trial(&report, "signal", Verdict::Slow, "no subscription");
     assert_eq!(severity(&report, "missing-commands"), None, "{report:#?}");
 }
 
@@ -260,82 +241,14 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
         // Of those commands, scripts use only the one that a remote hand-off needs.
         let place = report.findings.iter().position(|found| found.id == "missing-commands");
         let missing = report.findings.remove(place.unwrap());
-        assert_eq!(missing.found, "this user lacks +pubsub|numsub");
+        assert!(
+            missing.found.starts_with("this user lacks +pubsub|numsub, for: "),
+            "{missing:?}"
+        );
         assert_eq!(missing.severity, Severity::Warning);
     }
     assert_healthy(&report);
     assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
     assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
     assert_all_expires(redis.servers()).await;
-}
-
-/// A keeper may open connections at its first lock. That delay says nothing about the objects.
-#[test(timed)]
-async fn a_slow_first_lock_does_not_count_as_a_slow_trial() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let (url, first) = (
-        proxy.url(),
-        proxy.on(Matcher::scripts().containing(":first")).hold_replies(),
-    );
-    let (report, ()) = tokio::join!(diagnose(&url), async {
-        first.fired().await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        first.release();
-    });
-    assert_trial(&report, "mutex", Verdict::Works, "acquired in");
-    assert_healthy(&report);
-}
-
-#[test(timed)]
-async fn a_distant_server_is_slow() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    // If the release were slow too, the waiter would take about as long as one without a signal.
-    let acquire = lockkeeper::redis::scripts()
-        .into_iter()
-        .find(|script| script.name == "election/acquire")
-        .unwrap();
-    let _delay = proxy
-        .on(Matcher::scripts().containing(&acquire.hash))
-        .delay_replies(Duration::from_millis(550));
-    assert_trial(&diagnose(&proxy.url()).await, "election", Verdict::Slow, "acquired in");
-}
-
-#[test(long)]
-async fn a_renewal_that_does_not_arrive_is_found() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let renew = lockkeeper::redis::scripts()
-        .into_iter()
-        .find(|script| script.name == "renew")
-        .unwrap();
-    let _hole = proxy
-        .on(Matcher::scripts().containing(&renew.hash).containing(":renewal-"))
-        .black_hole();
-    let report = diagnose(&proxy.url()).await;
-    assert_trial(&report, "renewal", Verdict::Fails, "lost");
-    assert_eq!(severity(&report, "cannot-lock"), Some(Severity::Serious));
-}
-
-#[test(stores)]
-async fn a_cancelled_diagnosis_cleans_up() {
-    let server = RedisServer::start();
-    let url = server.url();
-    let has_keys = async |wanted: bool| {
-        let is_reached = async || {
-            lasting_keys(&server)
-                .await
-                .iter()
-                .any(|key| key.contains("fenced-mutex"))
-                == wanted
-        };
-        wait_until("the keys", Duration::from_secs(30), is_reached).await;
-    };
-    tokio::select! {
-        biased;
-        () = has_keys(true) => {}
-        report = diagnose(&url) => panic!("{report:#?}"),
-    }
-    has_keys(false).await;
 }

@@ -89,7 +89,7 @@ async fn waiters_listen_on_the_channels_of_the_prefixed_name() {
 }
 
 #[test(stores)]
-async fn the_doctor_tries_every_object_under_the_prefix() {
+async fn the_doctor_tries_a_mutex_under_the_prefix() {
     // This user may use the trials' names only with the prefix.
     let rules = "on >secret +@all &* ~*shop:trial:* ~lockkeeper_*";
     let server = RedisServer::builder().user("app", rules).start();
@@ -100,12 +100,8 @@ async fn the_doctor_tries_every_object_under_the_prefix() {
         .unwrap()
         .into_vec()
         .remove(0);
-    let mut verdicts = report.trials.iter().map(|trial| trial.verdict);
-    assert!(verdicts.len() >= 16, "{report:#?}");
-    assert!(
-        verdicts.all(|verdict| matches!(verdict, Verdict::Works | Verdict::Slow)),
-        "{report:#?}"
-    );
+    let verdicts = Vec::from_iter(report.trials.iter().map(|trial| trial.verdict));
+    assert_eq!(verdicts, [Verdict::Works; 2], "{report:#?}");
 }
 
 #[test]

@@ -74,10 +74,7 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
     let diagnoses = diagnose(&url, Some("order")).await;
     assert_found(&diagnoses, "shared-pool", "the application's pool");
     assert_found(&diagnoses, "pooler", "notifications do not arrive");
-    assert_eq!(
-        found(&diagnoses, "cannot-lock").or(found(&diagnoses, "cannot-operate")),
-        None
-    );
+    assert_eq!(found(&diagnoses, "cannot-lock"), None);
     let works = diagnoses[0]
         .trials
         .iter()

@@ -1,0 +1,114 @@
+//! Tries a mutex and its signal with two keepers, which stand for two processes.
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all, try_join};
+use tokio::time::timeout;
+
+use super::report::Severity::{Serious, Warning};
+use super::report::{Findings, Trial, Verdict};
+use crate::base::lease::DEFAULT_LEASE;
+use crate::engine::Topic;
+use crate::error::{Error, NodeOutcome, Refusal};
+use crate::keeper::{Keeper, KeeperBuilder, StoreUrl};
+
+/// A verdict, and what was observed.
+type TrialResult = Result<(Verdict, String), Error>;
+
+/// Runs the trials under names that no other client uses, and adds the findings that follow.
+pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String], out: &mut Findings) -> Vec<Trial> {
+    let limit = url.round_trip_limit;
+    let builder = builder.record_process(false).unreachable_after(limit);
+    let connect = || builder.clone().connect(url.reveal());
+    let (first, second) = match try_join(connect(), connect()).await {
+        Ok(keepers) => keepers,
+        Err(error) => return vec![judge("connecting", Err(error), out)],
+    };
+    let mut trials = vec![judge("mutex", mutexes(&first, &second, names).await, out)];
+    if trials[0].verdict == Verdict::Works {
+        trials.push(judge("signal", signal(&first, &second, &names[0], limit).await, out));
+    }
+    join(first.close_within(limit), second.close_within(limit)).await;
+    trials
+}
+
+async fn mutexes(first: &Keeper, second: &Keeper, names: &[String]) -> TrialResult {
+    for is_exclusive in join_all(names.iter().map(|name| excludes(first, second, name))).await {
+        if !is_exclusive? {
+            return Ok((Verdict::Fails, "two clients held it at once".to_owned()));
+        }
+    }
+    Ok((
+        Verdict::Works,
+        "acquired, refused to a second client, extended and released".to_owned(),
+    ))
+}
+
+async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, Error> {
+    let guard = first.mutex(name).try_lock().await?;
+    match second.mutex(name).try_lock().await {
+        Ok(_) => return Ok(false),
+        Err(error) if error.is_contention() => {}
+        Err(error) => return Err(error),
+    }
+    guard.extend(DEFAULT_LEASE).await?;
+    guard.unlock().await?;
+    Ok(true)
+}
+
+/// Listens like a waiter, but without the timer that would hide a missing signal.
+async fn signal(first: &Keeper, second: &Keeper, name: &str, limit: Duration) -> TrialResult {
+    let guard = first.mutex(name).try_lock().await?;
+    let mutex = second.mutex(name);
+    let subscription = second.core.engine.subscribe(&mutex.queue.get()?.target, &Topic::CHANGE);
+    let channel = subscription.channel();
+    if timeout(limit, channel.becomes_live()).await.is_err() {
+        return Ok((
+            Verdict::Slow,
+            format!("the server confirmed no subscription in {limit:?}"),
+        ));
+    }
+    // The confirmation counts as a signal too. This request outlasts it.
+    guard.extend(DEFAULT_LEASE).await?;
+    let seen = channel.count();
+    guard.unlock().await?;
+    if timeout(limit, channel.changed(seen)).await.is_err() || !channel.is_live() {
+        return Ok((Verdict::Slow, "the subscription delivered no signal".to_owned()));
+    }
+    Ok((Verdict::Works, "a release woke a subscriber".to_owned()))
+}
+
+/// Adds the finding for a trial that did not work.
+fn judge(what: &'static str, result: TrialResult, out: &mut Findings) -> Trial {
+    let (verdict, detail) = match result {
+        Ok(observed) => observed,
+        Err(error) if is_forbidden(&error) => (Verdict::Forbidden, error.to_string()),
+        Err(error) => (Verdict::Fails, error.to_string()),
+    };
+    match verdict {
+        Verdict::Works => {}
+        Verdict::Slow => out
+            .add(Warning, "no-signals", "signals are missing or unreliable")
+            .why("Waiters fall back to a timer, so they get a free lock up to 30 seconds late.")
+            .remedy("Allow pub/sub and its channels on Redis, or watches on etcd and ZooKeeper, also in any proxy."),
+        Verdict::Forbidden => out
+            .add(Serious, "permissions", "this user may not use a mutex")
+            .why("A service would get the same error.")
+            .remedy("Grant what the security guide lists. If the user may use only some names, pass one (--name)."),
+        Verdict::Fails => out
+            .add(Serious, "cannot-lock", &format!("this trial failed: {what}"))
+            .why("A service would get the same error.")
+            .remedy("See the cause above, and the other findings. On Redis, ACL LOG names a missing permission."),
+    }
+    Trial { what, verdict, detail }
+}
+
+/// Whether the server, or a node of the quorum, has denied a permission.
+fn is_forbidden(error: &Error) -> bool {
+    let has_denied = |(_, outcome): &_| matches!(outcome, NodeOutcome::Refused(Refusal::Permission, _));
+    match error {
+        Error::Refused { refusal, .. } => *refusal == Refusal::Permission,
+        Error::NoQuorum { nodes, .. } => nodes.iter().any(has_denied),
+        _ => false,
+    }
+}
