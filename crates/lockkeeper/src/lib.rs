@@ -89,8 +89,9 @@
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.
 
-// Shared modules have items that only Redis uses, such as the constants of its scripts. The default build checks them.
+// Shared modules have items that only Redis or the doctor uses. The builds with both features check them.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
+#![cfg_attr(all(feature = "redis", not(feature = "doctor")), allow(dead_code))]
 
 #[cfg(all(test, repository))]
 #[macro_use]

@@ -76,7 +76,6 @@ pub(crate) struct Name {
 
 impl Name {
     /// A name without a prefix, which may be reserved. A user's name comes from [`Prefix::name`].
-    #[cfg_attr(not(feature = "doctor"), allow(dead_code, reason = "only some stores need it"))]
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         check_name(text)?;
         Ok(Self {

@@ -85,7 +85,6 @@ impl StoreUrl {
         self.to_string() != self.text
     }
 
-    #[cfg_attr(not(feature = "doctor"), expect(dead_code, reason = "only the doctor asks"))]
     pub(crate) fn has_sessions(&self) -> bool {
         self.store != "redis"
     }

@@ -191,7 +191,6 @@ impl Target {
     }
 
     /// All keys that any object may have under this name, or their starts. The clock key and channels are left out.
-    #[cfg(feature = "doctor")]
     pub(crate) fn possible_keys(&self) -> Vec<String> {
         let kept = [
             self.key(),

@@ -142,7 +142,6 @@ impl Script {
     }
 
     /// The commands that the script runs, spelled as in an ACL rule.
-    #[cfg(feature = "doctor")]
     pub(crate) fn commands(&self) -> Vec<String> {
         commands_in(self.variant(false).0)
     }

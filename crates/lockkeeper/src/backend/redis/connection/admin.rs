@@ -36,7 +36,6 @@ impl AdminConnection {
     }
 
     /// Sends a pipeline. Error replies are returned as values.
-    #[cfg(feature = "doctor")]
     pub(crate) async fn request_all(&self, commands: &redis::Pipeline) -> Result<Vec<Value>, Error> {
         self.0
             .request_all(commands, self.until())
@@ -53,7 +52,6 @@ impl AdminConnection {
     }
 
     /// Probes how the keys behind this address are spread. Returns `None` if there is no reply in time.
-    #[cfg(feature = "doctor")]
     pub(crate) async fn sharding(&self) -> Option<super::sharding::Sharding> {
         tokio::time::timeout_at(self.until(), self.0.sharding()).await.ok()
     }

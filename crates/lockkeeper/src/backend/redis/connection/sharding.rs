@@ -26,7 +26,6 @@ pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.
 pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
 /// How many keys route a whole probe. They all miss a server with a thousandth of the keys in one probe of 1.2 million.
-#[cfg(feature = "doctor")]
 const ROUTES: usize = 14_000;
 
 /// How many routes the first round trip has. It is short, because most refusals and most proxies show at once.
@@ -48,7 +47,6 @@ pub(crate) enum Sharding {
     /// A proxy spreads the keys by a rule of its own, which may ignore slots and hash tags.
     ByProxy,
     /// The probe has failed, for example because the user may not write its key.
-    #[cfg(feature = "doctor")]
     Unknown,
 }
 
@@ -59,7 +57,6 @@ impl Connection {
     }
 
     /// Runs a whole probe on this connection. The caller enforces the time limit.
-    #[cfg(feature = "doctor")]
     pub(in crate::backend::redis) async fn sharding(&self) -> Sharding {
         self.probe(ROUTES).await.unwrap_or(Sharding::Unknown)
     }

@@ -171,7 +171,6 @@ impl Sentinels {
 }
 
 /// Returns the address of each sentinel with its reply to `SENTINEL MASTER`, or `None` without sentinels.
-#[cfg(feature = "doctor")]
 pub(crate) async fn ask_each(config: &RedisConfig) -> Option<Vec<(String, Result<Value, StepError>)>> {
     let sentinels = &Sentinels::new(config, config.sentinels()?);
     let ask = |one| async move { (RedisConfig::server(one), sentinels.query(one, "MASTER").await) };

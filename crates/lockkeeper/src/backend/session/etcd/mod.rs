@@ -10,7 +10,6 @@ mod fence;
 mod group;
 mod keys;
 mod lease;
-#[cfg(feature = "doctor")]
 pub(crate) mod member;
 mod messages;
 mod mirror;

@@ -26,7 +26,6 @@ pub(super) fn is_lease_gone(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, text) if text.contains(LEASE_NOT_FOUND))
 }
 
-#[cfg(feature = "doctor")]
 pub(super) fn has_no_leader(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Unreachable(text) if text.ends_with(NO_LEADER))
 }

@@ -8,7 +8,6 @@ mod config;
 mod connection;
 mod copy;
 mod database;
-#[cfg(feature = "doctor")]
 mod diagnosis;
 pub(crate) mod error;
 mod listen;

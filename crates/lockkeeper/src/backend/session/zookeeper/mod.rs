@@ -47,7 +47,6 @@ impl Ensemble for ZooKeeperEnsemble {
     }
 }
 
-#[cfg(feature = "doctor")]
 impl ZooKeeperEnsemble {
     /// Reads a node outside of the URL's path, in a session of its own. Returns `None` if the read fails.
     pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
