@@ -25,7 +25,7 @@ pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
 /// The longest limit of a request. An outage looks like a slow server, and longer limits would delay the recovery.
-const MAX_REQUEST_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const MAX_REQUEST_LIMIT: Duration = Duration::from_secs(15);
 
 /// A call gives up after a silence of five response limits by default, so its second request may use all the rest.
 const GROWTH: u32 = 4;
@@ -109,7 +109,7 @@ impl ReplyPace {
     }
 
     /// Like [`limit`](Self::limit), where giving up costs the connection. It starts twice as high.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
     pub(crate) fn silence_limit(&self, configured: Duration, lease: Duration) -> Duration {
         self.limit(limit_after(configured / 2, configured, lease), lease)
     }

@@ -8,17 +8,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use super::connection::PostgresConnection;
 use super::copy::{TableCopy, copy_tables};
-use super::error::{malformed_reply, no_answer};
+use super::error::{malformed_reply, no_answer, within};
 use super::pool::{ConnectionPool, PooledConnection, random_id};
-use super::primary::SLOW_SERVER_LIMIT;
 use super::procedure::ProcedureCall;
 use super::schema::admit;
 use super::transaction::{TransactBatch, TransactReply, TransactRequest};
@@ -29,38 +28,6 @@ use crate::base::limits::ReplyPace;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
-
-/// How many requests of one queue may go on after their time limit.
-const MAX_OVERDUE: usize = 2;
-
-/// When the current statement of a request was sent. A new connection checks the schema before the call itself.
-#[derive(Clone)]
-struct StatementTimer(Arc<Mutex<Instant>>);
-
-impl StatementTimer {
-    fn new(started: Instant) -> Self {
-        Self(Arc::new(Mutex::new(started)))
-    }
-
-    fn started(&self) -> Instant {
-        *lock(&self.0)
-    }
-
-    fn restart(&self) {
-        *lock(&self.0) = Instant::now();
-    }
-
-    /// Waits for `request`, unless one of its statements takes longer than `limit`.
-    async fn limit<T>(&self, limit: Duration, mut request: impl Future<Output = T> + Unpin) -> Option<T> {
-        loop {
-            let left = limit.saturating_sub(self.started().elapsed());
-            let output = timeout(left, &mut request).await.ok();
-            if output.is_some() || self.started().elapsed() >= limit {
-                return output;
-            }
-        }
-    }
-}
 
 #[derive(Debug)]
 enum QueuedCall {
@@ -137,9 +104,7 @@ pub(super) struct CallQueue {
     /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
     lane: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
-    /// Follows the replies, including those that came too late.
     pace: Arc<ReplyPace>,
-    overdue: Arc<Semaphore>,
 }
 
 impl CallQueue {
@@ -150,7 +115,6 @@ impl CallQueue {
             lane: (kind != CallKind::Unflushed).then(random_id),
             calls: Arc::new(Mutex::new(Grouping::new())),
             pace: Arc::default(),
-            overdue: Arc::new(Semaphore::new(MAX_OVERDUE)),
         }
     }
 
@@ -186,10 +150,6 @@ impl CallQueue {
         }
     }
 
-    const fn is_heartbeat(&self) -> bool {
-        matches!(self.kind, CallKind::Heartbeat(_))
-    }
-
     /// Runs until no call waits.
     async fn run(self) {
         while lock(&self.calls).keeps_sender(1) {
@@ -222,11 +182,15 @@ impl CallQueue {
                 Err(error) => callers.for_each(|caller| drop(caller.send(Err(error.clone())))),
             }
         } else if !group.readers.is_empty() {
-            let copying = |pooled: PooledConnection, _| async move {
-                let copy = copy_tables(&pooled.connection).await;
-                (copy.is_ok().then_some(pooled), copy.map(Arc::new))
-            };
-            let copy = self.send(pooled, copying).await;
+            let sent = Instant::now();
+            let connection = &pooled.connection;
+            let copy = within(self.time_limit(), &connection.server, copy_tables(connection))
+                .await
+                .map(Arc::new);
+            self.note_result(connection, sent, copy.as_ref().err());
+            if copy.is_ok() {
+                self.pool.put(pooled);
+            }
             group
                 .readers
                 .into_iter()
@@ -236,84 +200,51 @@ impl CallQueue {
         }
     }
 
-    async fn call(&self, pooled: PooledConnection, call: ProcedureCall) -> Result<String, StepError> {
-        let (pool, lane, is_heartbeat) = (Arc::clone(&self.pool), self.lane, self.is_heartbeat());
-        pool.search
-            .round_trips
-            .fetch_add(call.is_counted.into(), Ordering::Relaxed);
-        let calling = move |mut pooled: PooledConnection, timer: StatementTimer| async move {
-            let reply = match admit(&pooled.connection, &mut pooled.schema, call.purpose).await {
-                Ok(()) => {
-                    timer.restart();
-                    call.run(&pooled.connection, lane).await
-                }
-                Err(error) => Err(StepError::none(error.cause)),
-            };
-            if is_heartbeat && reply.is_ok() {
-                pool.search.confirm(&mut pooled.connection).await;
-                pooled.has_confirmed = true;
-            }
-            (Some(pooled), reply)
-        };
-        self.send(pooled, calling).await
+    /// After a timeout the connection is closed. The statement is never cancelled, which would end a wait for the
+    /// standby as if that had confirmed.
+    async fn call(&self, mut pooled: PooledConnection, call: ProcedureCall) -> Result<String, StepError> {
+        let sent = Instant::now();
+        let reply = self.call_on(&mut pooled, &call).await;
+        self.note_result(&pooled.connection, sent, reply.as_ref().err());
+        if !reply.as_ref().is_err_and(ends_connection) {
+            self.pool.put(pooled);
+        }
+        reply
     }
 
-    /// Runs a request, which returns its connection if that can be used again.
-    ///
-    /// A silent connection is replaced early. But the server may only be slow, so the request goes on in the background,
-    /// and its late reply raises the time limit of the next ones. It is never cancelled, which would end a wait for the
-    /// standby as if that had confirmed.
-    async fn send<T: Send + 'static, F>(
-        &self,
-        pooled: PooledConnection,
-        request: impl FnOnce(PooledConnection, StatementTimer) -> F,
-    ) -> Result<T, StepError>
-    where
-        F: Future<Output = (Option<PooledConnection>, Result<T, StepError>)> + Send + 'static,
-    {
-        let (server, started) = (pooled.connection.server.clone(), pooled.connection.started);
-        let (this, sent, limit) = (self.clone(), Instant::now(), self.time_limit());
-        let timer = StatementTimer::new(sent);
-        let last_statement = timer.clone();
-        let finish = move |(pooled, result): F::Output| {
-            if result.is_ok() {
-                // The next statement gets twice this time, not four times, or a silent one would outlast its caller.
-                this.pace.note(last_statement.started().elapsed() / 2);
-                this.lane.inspect(|_| this.pool.search.progress.flush_succeeded());
-                this.pool.search.progress.note_reply(sent);
-            }
-            if let Some(pooled) = pooled.filter(|_| !result.as_ref().is_err_and(ends_connection)) {
-                this.pool.put(pooled);
-            }
-            result
-        };
-        let mut request = request(pooled, timer.clone()).map(finish).boxed();
-        let result = timer.limit(limit, &mut request).await.unwrap_or_else(|| {
-            if let Ok(permit) = Arc::clone(&self.overdue).try_acquire_owned() {
-                task::spawn(
-                    &Handle::current(),
-                    timeout(SLOW_SERVER_LIMIT, request).map(|_| drop(permit)),
-                );
-            }
-            Err(no_answer(&server, limit))
-        });
-        if self.kind == CallKind::Flushed && result.is_err() {
-            self.pool.search.progress.flush_failed();
+    async fn call_on(&self, pooled: &mut PooledConnection, call: &ProcedureCall) -> Result<String, StepError> {
+        let search = &self.pool.search;
+        let connection = &mut pooled.connection;
+        let limit = self.time_limit();
+        search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
+        let admitted = admit(connection, &mut pooled.schema, call.purpose, limit).await;
+        admitted.map_err(|error| StepError::none(error.cause))?;
+        let reply = within(limit, &connection.server, call.run(connection, self.lane)).await?;
+        if matches!(self.kind, CallKind::Heartbeat(_)) {
+            let confirmed = timeout(limit, search.confirm(connection)).await;
+            confirmed.map_err(|_| no_answer(&connection.server, limit))?;
+            pooled.has_confirmed = true;
         }
-        if let Some(error) = result.as_ref().err().filter(|error| ends_connection(error)) {
+        Ok(reply)
+    }
+
+    fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
+        // The next statement gets twice this time, not four times, or a silent one would outlast its caller.
+        self.pace.note(sent.elapsed() / 2);
+        if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();
             // A broken connection says nothing about its server.
             if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
-                self.lane.inspect(|_| self.pool.search.avoid(started));
+                self.lane.inspect(|_| self.pool.search.avoid(connection.started));
                 self.fail_waiting(&error.cause);
             }
         }
-        result
     }
 
+    /// The limit of each statement. Giving up costs the connection, and after a write several more statements.
     fn time_limit(&self) -> Duration {
         let limit = self.pool.search.config.session.options.response_limit;
-        let limit = self.pace.limit(limit, Duration::MAX);
+        let limit = self.pace.silence_limit(limit, Duration::MAX);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => limit.min(session_timeout / 3),
             _ => limit,

@@ -24,7 +24,6 @@ use super::transaction::TransactRequest;
 use super::watch::{PolledWatches, watch_limit};
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture, WatchEvent};
-use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::{lock, task};
 use crate::engine::{Cursor, Page, StepError};
@@ -58,8 +57,8 @@ pub(super) struct PostgresDatabase {
 type SessionMark = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
-    pub(super) fn new(config: PostgresConfig, clock: Arc<dyn Clock>) -> Self {
-        let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config, clock)));
+    pub(super) fn new(config: PostgresConfig) -> Self {
+        let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
         // The upper half of an id is the keeper's channel, so the lower half leaves room to count.
         let first_session = random_id() >> 1 & !(1 << 31);
         Self {

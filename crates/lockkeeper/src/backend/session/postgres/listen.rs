@@ -11,10 +11,8 @@ use tokio::time::{sleep, timeout};
 use super::connection::{NotificationSink, PostgresConnection};
 use super::error::within;
 use super::pool::{ConnectionPool, random_id};
-use super::primary::SLOW_SERVER_LIMIT;
 use super::watch::PolledWatches;
-use crate::base::limits::Backoff;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::{Backoff, MAX_REQUEST_LIMIT, NO_REPLY_AFTER};
 use crate::engine::StepError;
 
 /// How long the connection listens after the last waiter.
@@ -71,7 +69,7 @@ async fn run_on_listener(pool: &Arc<ConnectionPool>, statement: &str) -> Result<
 }
 
 async fn execute(connection: &PostgresConnection, statement: &str) -> Result<(), StepError> {
-    within(SLOW_SERVER_LIMIT, &connection.server, connection.execute(statement)).await
+    within(MAX_REQUEST_LIMIT, &connection.server, connection.execute(statement)).await
 }
 
 /// Opens a connection that can listen. Returns `None` if a message from another connection does not arrive.

@@ -14,7 +14,6 @@ mod listen;
 mod pool;
 mod primary;
 mod procedure;
-mod progress;
 mod removals;
 mod rows;
 mod schema;
@@ -35,7 +34,7 @@ use self::database::PostgresDatabase;
 use self::session::PostgresSession;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::Clock;
 
 /// The hosts in a URL, of which one is the primary.
 #[derive(Debug)]
@@ -49,7 +48,7 @@ impl PostgresServers {
     pub(crate) fn new(mut config: PostgresConfig, session: &SessionConfig, clock: Arc<dyn Clock>) -> Self {
         config.session = session.clone();
         Self {
-            database: Arc::new(PostgresDatabase::new(config, Arc::clone(&clock))),
+            database: Arc::new(PostgresDatabase::new(config)),
             clock,
         }
     }
@@ -70,10 +69,6 @@ impl Ensemble for PostgresServers {
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.database.pool.close())
-    }
-
-    fn last_progress(&self) -> Moment {
-        self.database.pool.search.progress.latest.get()
     }
 
     fn round_trips(&self) -> u64 {

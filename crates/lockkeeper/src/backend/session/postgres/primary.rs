@@ -2,30 +2,23 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
-use super::progress::SlowProgress;
-use crate::base::clock::Clock;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::{MAX_REQUEST_LIMIT, NO_REPLY_AFTER};
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
-
-/// How long a login or a request goes on after its caller has given up. The server may only be slow.
-pub(super) const SLOW_SERVER_LIMIT: Duration = Duration::from_secs(30);
 
 /// Opens the connections of one keeper.
 #[derive(Debug)]
 pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
     pub(super) round_trips: AtomicU64,
-    pub(super) progress: SlowProgress,
     /// When the current server was started, which identifies it even behind a proxy. Only a flush reveals a deposed
     /// primary, so all connections follow the latest new connection or confirmed heartbeat.
     current: AtomicU64,
@@ -35,11 +28,10 @@ pub(super) struct PrimarySearch {
 }
 
 impl PrimarySearch {
-    pub(super) fn new(config: PostgresConfig, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(config: PostgresConfig) -> Self {
         Self {
             config: Arc::new(config),
             round_trips: AtomicU64::new(0),
-            progress: SlowProgress::new(clock),
             current: AtomicU64::new(0),
             last_used: Mutex::default(),
             last_refusal: Mutex::default(),
@@ -53,7 +45,7 @@ impl PrimarySearch {
         let search = || HostSearch {
             previous: failed.map(|(address, _)| address),
             first: last_used.as_ref().map_or(0, |(address, _)| address.index),
-            limit: SLOW_SERVER_LIMIT.max(session.options.connect_limit),
+            limit: MAX_REQUEST_LIMIT.max(session.options.connect_limit),
             ..HostSearch::of(&session.members)
         };
         let mut opened = self.open(search(), sink.as_ref(), ServerMode::Writable).await;
@@ -75,9 +67,7 @@ impl PrimarySearch {
     ) -> Result<PostgresConnection, StepError> {
         *lock(&self.last_refusal) = None;
         let attempt = move |address| async move {
-            let began = Instant::now();
             let opened = PostgresConnection::open(&self.config, address, sink, mode).await;
-            let opened = opened.inspect(|_| self.progress.note_reply(began));
             *lock(&self.last_refusal) = opened.as_ref().err().map(|error| error.cause.clone());
             opened.map_err(|error| StepError::none(error.cause))
         };

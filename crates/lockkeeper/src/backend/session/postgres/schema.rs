@@ -3,10 +3,12 @@
 //! A procedure runs with the caller's rights, so a role that can change it gains those. One rule follows: a superuser's
 //! login runs no code that another role can have written. Any other login may lock, and the doctor reports its risk.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 
 use super::connection::PostgresConnection;
-use super::error::{MUST_COPY, malformed_reply, session_gone};
+use super::error::{MUST_COPY, malformed_reply, session_gone, within};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 use crate::postgres::{MIGRATIONS, schema, survey};
@@ -77,19 +79,22 @@ pub(super) async fn admit(
     connection: &PostgresConnection,
     known: &mut Option<SchemaFacts>,
     purpose: SchemaUse,
+    limit: Duration,
 ) -> Result<(), StepError> {
     let allow = |facts: &SchemaFacts| facts.allow(purpose, &connection.server);
     if known.as_ref().is_some_and(|facts| allow(facts).is_ok()) {
         return Ok(());
     }
-    let mut facts = SchemaFacts::read(connection).await?;
+    let read = || within(limit, &connection.server, SchemaFacts::read(connection));
+    let mut facts = read().await?;
     if purpose == SchemaUse::Install && !facts.is_current() {
         let statement = schema(&connection.config.schema).map_err(malformed_reply)?;
         // The new session's flush covers this commit too.
         let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms'; \
             SET LOCAL synchronous_commit = off";
-        connection.execute(&format!("{settings};\n{statement}")).await?;
-        facts = SchemaFacts::read(connection).await?;
+        let statements = format!("{settings};\n{statement}");
+        within(limit, &connection.server, connection.execute(&statements)).await?;
+        facts = read().await?;
     }
     allow(known.insert(facts))
 }

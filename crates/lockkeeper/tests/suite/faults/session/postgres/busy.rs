@@ -43,6 +43,46 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
     site.is_without("a").await;
 }
 
+/// What a keeper has when its pooler becomes slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Warmth {
+    Nothing,
+    Connection,
+    Session,
+    SessionWithoutConnection,
+}
+
+#[test(timed = [Warmth::Session], long = [Warmth::Nothing, Warmth::Connection, Warmth::SessionWithoutConnection], multi_thread)]
+async fn a_free_name_is_locked_when_every_statement_is_slow(warmth: Warmth) {
+    const DELAY: Duration = Duration::from_millis(2_650);
+    let (site, pooler, network) = slow_site().await;
+    let _installer = quiet(&site.url()).await;
+    let url = site.url_of(&[network.address()]);
+    let keeper = if warmth == Warmth::Nothing {
+        pooler.delay_each_by(DELAY);
+        Keeper::connect_lazy(&url).unwrap()
+    } else {
+        Keeper::connect(&url).await.unwrap()
+    };
+    if matches!(warmth, Warmth::Session | Warmth::SessionWithoutConnection) {
+        keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+    }
+    pooler.delay_each_by(DELAY);
+    if warmth == Warmth::SessionWithoutConnection {
+        network.cut();
+        sleep(Duration::from_millis(300)).await;
+    }
+    let started = Instant::now();
+    let guard = keeper
+        .mutex("b")
+        .max_wait(Duration::from_secs(20))
+        .lock()
+        .await
+        .unwrap();
+    println!("{warmth:?}: locked after {:?}", started.elapsed());
+    guard.unlock().await.unwrap();
+}
+
 /// The standby lacks even the schema, so a read that is sent there would find every lock free.
 #[test(stores = [OWNER], long = [SUPERUSER], multi_thread)]
 async fn every_keeper_behind_a_load_balancer_uses_the_primary(user: &'static str) {
@@ -261,14 +301,18 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) 
     drop(soon("the third lock", third).await.unwrap().unwrap());
 }
 
-#[test(long, multi_thread)]
-async fn an_open_latch_lets_its_waiter_pass_when_every_statement_exceeds_the_usual_limits() {
+/// A statement that outlasts twice the response limit is given up, so the server may then count as unreachable.
+#[test(long = [3_u64, 5], multi_thread)]
+async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u64) {
     let (site, pooler, network) = slow_site().await;
     let keeper = try_connect(&site.url_of(&[network.address()])).await.unwrap();
     let _guard = keeper.mutex("a").lock().await.unwrap();
-    pooler.delay_each_by(Duration::from_secs(4));
+    pooler.delay_each_by(Duration::from_secs(seconds));
     let end = timeout(Duration::from_secs(45), keeper.latch("l").wait()).await;
-    assert_eq!(end, Ok(Ok(LatchEnd::Open)));
+    match end.expect("the wait has no end") {
+        Ok(end) => assert_eq!(end, LatchEnd::Open),
+        Err(error) => assert!(seconds > 4 && error.is_unreachable(), "{error}"),
+    }
 }
 
 #[test(long, multi_thread)]
