@@ -70,10 +70,8 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
 
 /// Checks the session's timeout and its process record.
 async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, StepError> {
-    let (granted, mut out) = (
-        engine.session(DEFAULT_LEASE).await?.proof().timeout,
-        Findings::default(),
-    );
+    let granted = engine.session(DEFAULT_LEASE).await?.proof().timeout;
+    let mut out = Findings::default();
     if granted != DEFAULT_LEASE {
         let found = format!("a lease of {DEFAULT_LEASE:?} gets a session of {granted:?}");
         out.add(Note, "session-limits", &found)

@@ -133,7 +133,8 @@ impl CallQueue {
     }
 
     pub(super) async fn transact(&self, request: TransactRequest) -> Result<TransactReply, StepError> {
-        let ((sender, reply), is_read) = (oneshot::channel(), request.is_read());
+        let (sender, reply) = oneshot::channel();
+        let is_read = request.is_read();
         self.push(QueuedCall::Transact(request, sender));
         (reply_of(reply).await).map_err(|error| if is_read { StepError::none(error.cause) } else { error })
     }
@@ -176,7 +177,8 @@ impl CallQueue {
         if let Some((call, reply)) = group.step {
             drop(reply.send(self.call(pooled, call).await));
         } else if !group.callers.is_empty() {
-            let (reply, callers) = (self.call(pooled, group.batch.encode()).await, group.callers.into_iter());
+            let reply = self.call(pooled, group.batch.encode()).await;
+            let callers = group.callers.into_iter();
             match reply.and_then(|reply| group.batch.decode(&reply)) {
                 Ok(replies) => (callers.zip(replies)).for_each(|(caller, reply)| drop(caller.send(Ok(reply)))),
                 Err(error) => callers.for_each(|caller| drop(caller.send(Err(error.clone())))),

@@ -130,7 +130,8 @@ impl PostgresDatabase {
     /// Marks and purges another keeper's session in the background. Concurrent callers share that.
     pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
         let start = || {
-            let (this, mark) = (Arc::clone(self), Arc::<SessionMark>::default());
+            let this = Arc::clone(self);
+            let mark = Arc::<SessionMark>::default();
             let result = Arc::clone(&mark);
             task::spawn(&Handle::current(), async move {
                 let marked = this.mark(session, false).await;
@@ -191,10 +192,12 @@ impl PostgresDatabase {
     /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
     pub(super) fn watch(&self, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         self.watch_tasks.get_or_init(|| {
-            let (calls, watches, (tasks, dropped)) =
-                (self.quick.clone(), Arc::clone(&self.watches), oneshot::channel());
+            let calls = self.quick.clone();
+            let watches = Arc::clone(&self.watches);
+            let (tasks, dropped) = oneshot::channel();
             task::spawn(&Handle::current(), async move {
-                let (polling, listening) = (watches.keep_polling(&calls), keep_listening(&calls.pool, &watches));
+                let polling = watches.keep_polling(&calls);
+                let listening = keep_listening(&calls.pool, &watches);
                 tokio::select! { () = polling => {}, () = listening => {}, _ = dropped => {} }
             });
             tasks
@@ -253,7 +256,8 @@ impl NameAccess for PostgresDatabase {
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
         Box::pin(async move {
             let prefix = escape(prefix);
-            let (to, from) = (format!("{prefix}\x7f"), prefix.max(cursor.position()));
+            let to = format!("{prefix}\x7f");
+            let from = prefix.max(cursor.position());
             let mut names = self.names(None, &from, &to, ROWS_PER_PAGE).await?;
             let next = names.get(ROWS_PER_PAGE - 1).map(|last| Cursor::at(successor(last)));
             names.dedup();

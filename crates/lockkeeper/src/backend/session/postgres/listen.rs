@@ -79,7 +79,8 @@ pub(super) async fn open_listener(
     pool: &Arc<ConnectionPool>,
     sink: NotificationSink,
 ) -> Result<Option<PostgresConnection>, StepError> {
-    let (probe, arrived) = (random_id(), Arc::new(Notify::new()));
+    let probe = random_id();
+    let arrived = Arc::new(Notify::new());
     let notify = Arc::clone(&arrived);
     let receive = move |message: &str| {
         if message.is_empty() {

@@ -40,7 +40,8 @@ impl PrimarySearch {
 
     /// Connects to a server that accepts writes, or else to a primary that can only be read.
     pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
-        let (last_used, session) = (lock(&self.last_used).clone(), &self.config.session);
+        let last_used = lock(&self.last_used).clone();
+        let session = &self.config.session;
         let failed = last_used.as_ref().filter(|(_, has_failed)| *has_failed);
         let search = || HostSearch {
             previous: failed.map(|(address, _)| address),
@@ -71,7 +72,8 @@ impl PrimarySearch {
             *lock(&self.last_refusal) = opened.as_ref().err().map(|error| error.cause.clone());
             opened.map_err(|error| StepError::none(error.cause))
         };
-        let (host, limit) = (&search.hosts[0].0, search.limit);
+        let host = &search.hosts[0].0;
+        let limit = search.limit;
         let repeat_after = self.config.session.options.connect_limit;
         if host.starts_with('/') {
             let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, limit)));

@@ -112,7 +112,8 @@ pub(super) struct SnapshotRow {
 
 impl SnapshotRow {
     pub(super) fn into_snapshot(self, name: &Name) -> Snapshot {
-        let (escaped, rows) = (escape(name.as_str()), self.entries.into_iter());
+        let escaped = escape(name.as_str());
+        let rows = self.entries.into_iter();
         let mut entries: Vec<_> = rows.map(|row| row.into_entry(&escaped)).collect();
         entries.sort_by(|one, other| (one.position, &one.key).cmp(&(other.position, &other.key)));
         entries.dedup_by(|one, other| one.key == other.key);

@@ -41,7 +41,8 @@ pub(super) struct SchemaFacts {
 
 impl SchemaFacts {
     pub(super) async fn read(connection: &PostgresConnection) -> Result<Self, StepError> {
-        let (name, server) = (&connection.config.schema, &connection.server);
+        let name = &connection.config.schema;
+        let server = &connection.server;
         let facts: Self = (connection.query(&format!("SELECT to_json(s) FROM ({}) s", survey(name)))).await?;
         match facts.versions[..] {
             [oldest, ..] if oldest > VERSION => {

@@ -52,10 +52,8 @@ impl PostgresSession {
         clock: Arc<dyn Clock>,
         timeout: Duration,
     ) -> Result<Self, StepError> {
-        let (id, sent) = (
-            database.next_session.fetch_add(1, Ordering::Relaxed),
-            Moment::of(&*clock),
-        );
+        let id = database.next_session.fetch_add(1, Ordering::Relaxed);
+        let sent = Moment::of(&*clock);
         let request = json!({ "ms": whole_milliseconds(timeout) });
         let expired: Vec<_> = database.flushed.step(Some(id), "open", request).await?;
         expired.into_iter().for_each(|session| drop(database.expire(session)));
@@ -192,7 +190,8 @@ impl PostgresSession {
     }
 
     async fn list_entries(&self) -> Result<Vec<(Name, Entry)>, StepError> {
-        let (mut entries, mut after) = (Vec::new(), (String::new(), 0));
+        let mut entries = Vec::new();
+        let mut after = (String::new(), 0);
         loop {
             let request = json!({ "owner": after.0, "id": after.1, "limit": ROWS_PER_PAGE });
             let rows: Vec<(String, EntryRow)> = self.database.scans.step(Some(self.id), "entries", request).await?;
@@ -298,10 +297,8 @@ impl Session for PostgresSession {
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
         self.checked(async {
-            let (sent, number) = (
-                Moment::of(&*self.clock),
-                self.sent_heartbeat.fetch_add(1, Ordering::Relaxed) + 1,
-            );
+            let sent = Moment::of(&*self.clock);
+            let number = self.sent_heartbeat.fetch_add(1, Ordering::Relaxed) + 1;
             let request = json!({ "number": number, "confirmed": self.confirmed_heartbeat.load(Ordering::Relaxed) });
             let (restored_at, expired): (_, Vec<_>) = self.heartbeats.step(Some(self.id), "heartbeat", request).await?;
             self.confirmed_heartbeat.fetch_max(number, Ordering::Relaxed);

@@ -36,7 +36,8 @@ impl TypedProcedure {
         fn column<R, T>(rows: &[CallRow<R>], value: impl Fn(&R) -> T) -> Vec<T> {
             rows.iter().map(|row| value(&row.row)).collect()
         }
-        let (added, removed) = (&request.additions, &request.removals);
+        let added = &request.additions;
+        let removed = &request.removals;
         let if_empty = (0..added.len()).map(|call| request.conditions.iter().any(|condition| condition.call == call));
         match self {
             Self::Add => ProcedureCall::new("add_v1", request.session)
@@ -61,9 +62,11 @@ pub(super) fn added(
     numbers: &[u64],
     snapshots: Vec<SnapshotRow>,
 ) -> Result<Vec<TransactReply>, StepError> {
-    let (session, mut snapshots) = (request.session.unwrap_or_default(), snapshots.into_iter());
+    let session = request.session.unwrap_or_default();
+    let mut snapshots = snapshots.into_iter();
     let reply = |CallRow { call, row }| {
-        let (first, count) = (*numbers.get(2 * call)?, *numbers.get(2 * call + 1)?);
+        let first = *numbers.get(2 * call)?;
+        let count = *numbers.get(2 * call + 1)?;
         let snapshot = match first {
             0 => snapshots.next()?,
             _ => SnapshotRow {
