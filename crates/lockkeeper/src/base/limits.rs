@@ -21,6 +21,12 @@ pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 /// A shorter silence says nothing about a server.
 pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 
+/// The shortest pause between two rounds of a background task whose requests keep failing.
+pub(crate) const MIN_POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The shortest [`hedge_delay`]. Replies are often this late on a busy machine.
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
+
 /// How long an operation is repeated. That is half of the time for which the server stores its result.
 pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
@@ -122,6 +128,11 @@ pub(crate) fn limit_after(waited: Duration, configured: Duration, lease: Duratio
         .min(MAX_REQUEST_LIMIT)
         .min(lease / LIMITS_PER_LEASE)
         .max(configured)
+}
+
+/// How long a connection may be silent before another is tried beside it, if a reply is needed within `limit`.
+pub(crate) fn hedge_delay(limit: Duration) -> Duration {
+    (limit / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER)
 }
 
 /// Exponential backoff with a cap. Jitter keeps clients from retrying at the same moment.

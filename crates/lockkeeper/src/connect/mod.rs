@@ -8,6 +8,7 @@
 
 pub(crate) mod credentials;
 mod options;
+mod race;
 mod search;
 mod spelling;
 #[cfg(all(test, repository))]
@@ -24,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 pub(crate) use self::options::ConnectOptions;
+pub(crate) use self::race::Race;
 pub(crate) use self::search::HostSearch;
 #[cfg(feature = "postgres")]
 pub(crate) use self::tls::CertificateCheck;

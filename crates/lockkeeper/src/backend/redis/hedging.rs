@@ -5,23 +5,19 @@
 //!
 //! 1. The client sends the step, and waits for as long as any replies arrive on that connection.
 //! 2. Once the connection has been silent for the *hedge delay*, the client also repeats the step on a new one. It does
-//!    so again after pauses that double.
+//!    so again after each quarter of the time limit.
 //! 3. The first reply to any of these requests is the result.
-//!
-//! A single lost packet can also stall an attempt to connect for longer than a lease. So after each hedge delay without
-//! a connection, the step asks for another attempt.
 //!
 //! A repeat is harmless, because each request carries an owner id or an idempotency key.
 
+use std::future::pending;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::ready;
-use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, Stream, StreamExt, stream};
+use futures_util::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -29,11 +25,9 @@ use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
 use super::{inspect, renewal, steps};
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::{NO_REPLY_AFTER, hedge_delay};
+use crate::connect::Race;
 use crate::engine::{Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, Released, Reply, Step, StepError};
-
-/// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
-const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
 type HedgeResult = Result<Answer, StepError>;
 
@@ -44,39 +38,50 @@ pub(super) async fn perform(
     step: &Step,
     limit: Duration,
 ) -> HedgeResult {
+    let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(step)?)));
+    let mut sent = Instant::now();
     let hedge = HedgedStep {
         step,
         reconnecting,
-        confirming: confirming.and_then(|pool| Some((pool, pool.slots_for(step)?))),
-        until: Instant::now() + limit,
+        confirming,
+        delay: delay_of(step, limit, confirming.is_some()),
+        until: sent + limit,
     };
-    let delay = hedge.delay(limit);
-    let connection = hedge.first_connection(delay).await?;
-    let (id, shared, sent) = (connection.id, connection.shared(), Instant::now());
-    let replies = || shared.as_ref().map(|connection| connection.replies());
+    let connection = if let (None, Some(connection)) = (confirming, reconnecting.current()) {
+        StepConnection::Shared(Checkout::new(reconnecting, connection))
+    } else {
+        let connection = hedge.connect(None).boxed().await?;
+        sent = Instant::now();
+        connection
+    };
+    let before = (connection.id, connection.replies());
     let mut first = pin!(hedge.request(connection));
-    let mut now = sent;
-    while now < hedge.until {
-        let replies_before = replies();
-        if let Ok(result) = timeout_at(hedge.until.min(now + delay), &mut first).await {
-            return result;
-        }
-        now = Instant::now();
-        if now < hedge.until && replies() == replies_before {
-            match hedge.race(first, id, delay).boxed().await {
-                Some(result) => return result,
-                None => break,
-            }
-        }
+    if let Ok(result) = timeout_at(hedge.until.min(sent + hedge.delay), &mut first).await {
+        return result;
     }
-    // Measured up to the limit rather than now, because a busy client notices the timeout late.
-    let silence = hedge.until - sent;
-    Err(StepError::possible(Cause::no_reply(
-        "answer",
-        reconnecting.server.config.server(),
-        silence,
-    )))
+    hedge.race(first, before, sent).boxed().await
 }
+
+/// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
+fn delay_of(step: &Step, limit: Duration, is_confirmed: bool) -> Duration {
+    let useful = match step {
+        Step::Acquire(acquire) => limit.min(Duration::from_millis(acquire.lease)),
+        // A second request could release a lock that another owner acquired in between.
+        Step::ForceRelease(_) => return limit,
+        // A second request would report that another participant broke the round.
+        Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return limit,
+        _ => limit,
+    };
+    // A confirmed reply waits for the replicas, and nothing else uses its connection meanwhile.
+    if is_confirmed {
+        useful * 2 / 3
+    } else {
+        hedge_delay(useful)
+    }
+}
+
+/// The id of a connection, and its count of replies before a request.
+type ReplyCount = (u64, u64);
 
 /// A step, and where it gets its connections from.
 struct HedgedStep<'a> {
@@ -84,138 +89,88 @@ struct HedgedStep<'a> {
     reconnecting: &'a Arc<ReconnectingConnection>,
     /// Set if replicas must confirm the step.
     confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
+    delay: Duration,
     until: Instant,
 }
 
 impl<'a> HedgedStep<'a> {
-    /// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
-    fn delay(&self, limit: Duration) -> Duration {
-        let useful = match self.step {
-            Step::Acquire(acquire) => limit.min(Duration::from_millis(acquire.lease)),
-            // A second request could release a lock that another owner acquired in between.
-            Step::ForceRelease(_) => return limit,
-            // A second request would report that another participant broke the round.
-            Step::Operate(operation) if matches!(operation.action, Action::Barrier(BarrierAction::Leave { .. })) => {
-                return limit;
-            }
-            _ => limit,
-        };
-        match self.confirming {
-            // The reply waits for the replicas, and nothing else uses the connection meanwhile.
-            Some(_) => useful * 2 / 3,
-            None => (useful / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
-        }
-    }
-
     /// Sends the step once. A connection whose request is never answered gets probed or closed when it is dropped.
     async fn request(&self, connection: StepConnection<'a>) -> HedgeResult {
         let result = send(&connection, self.step, self.until).await;
-        if !is_unanswered(&result) {
-            connection.check_in();
+        if let StepConnection::Pooled(checkout) = connection
+            && !is_unanswered(&result)
+        {
+            checkout.check_in();
         }
         result
     }
 
-    /// Races the first request against repeats. Returns `None` at the time limit.
+    /// Races the first request against repeats.
     async fn race(
         &self,
-        first: impl Future<Output = HedgeResult>,
-        silent_id: u64,
-        delay: Duration,
-    ) -> Option<HedgeResult> {
-        let outstanding = AtomicUsize::new(1);
-        let repeats = self.repeats(silent_id, delay, &outstanding);
-        let mut results = pin!(stream::select(stream::once(first), repeats));
-        let mut result = timeout_at(self.until, results.next()).await.ok()??;
-        // A release that finds nothing proves nothing while another request may have released the lock.
-        while let Ok(Answer {
-            reply: Reply::Released(released @ Released::NotThere),
-            ..
-        }) = &mut result
-            && outstanding.fetch_sub(1, Ordering::Relaxed) > 1
-        {
-            match timeout_at(self.until.min(Instant::now() + MIN_HEDGE_DELAY), results.next()).await {
-                Ok(Some(Ok(next))) => result = Ok(next),
-                _ => *released = Released::Unclear,
-            }
-        }
-        if outstanding.load(Ordering::Relaxed) > 1 {
-            result = after_unanswered(result);
-        }
-        Some(result)
-    }
-
-    /// Sends the repeats, and counts them in `sent`. Yields their replies.
-    fn repeats<'b>(&'b self, silent_id: u64, delay: Duration, sent: &'b AtomicUsize) -> BoxStream<'b, HedgeResult> {
-        let requests = self.other_connections(silent_id, delay).map(|connection| {
-            sent.fetch_add(1, Ordering::Relaxed);
-            self.request(connection)
-        });
-        // A broken connection decides nothing while the first request is pending.
-        let results = requests.buffer_unordered(usize::MAX);
-        results.filter(|result| ready(!is_unanswered(result))).boxed()
-    }
-
-    /// Yields a connection for each repeat: the first at once, the others after pauses that double.
-    fn other_connections(&self, silent_id: u64, delay: Duration) -> impl Stream<Item = StepConnection<'a>> {
-        stream::unfold((silent_id, Duration::ZERO), move |(last_id, pause)| async move {
-            sleep(pause).await;
-            loop {
-                match self.connection_instead_of(last_id, delay).await {
-                    Some(connection) => {
-                        let next = (connection.id, delay.max(pause * 2));
-                        return Some((connection, next));
-                    }
-                    None => sleep(delay).await,
-                }
-            }
-        })
-    }
-
-    async fn first_connection(&self, delay: Duration) -> Result<StepConnection<'a>, StepError> {
-        if let Some((pool, slots)) = self.confirming {
-            return Ok(StepConnection::Pooled(Box::new(
-                pool.checkout(slots, self.until).boxed().await?,
-            )));
-        }
-        let connection = match self.reconnecting.current() {
-            Some(connection) => connection,
-            None => self.connect(None, delay).boxed().await?,
+        first: impl Future<Output = HedgeResult> + Send,
+        before: ReplyCount,
+        sent: Instant,
+    ) -> HedgeResult {
+        let limit = self.until.saturating_duration_since(Instant::now());
+        let race = Race {
+            stagger: Duration::ZERO,
+            repeat_after: self.delay.max(limit / 4),
+            limit,
         };
-        Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
-    }
-
-    /// Returns a new connection, or `None` if connecting failed or the silent one replied to a ping.
-    async fn connection_instead_of(&self, silent_id: u64, delay: Duration) -> Option<StepConnection<'a>> {
-        if let Some((pool, _)) = self.confirming {
-            return Some(StepConnection::Pooled(Box::new(pool.checkout_new().await.ok()?)));
+        let latest_id = AtomicU64::new(before.0);
+        let mut first = Some(first.map(Ok).boxed());
+        let attempt = |candidate| match candidate {
+            0 => first.take().unwrap_or_else(|| pending().boxed()),
+            _ => self.repeat(before, &latest_id).boxed(),
+        };
+        // Measured up to the limit rather than now, because a busy client notices the timeout late.
+        let silence = Cause::no_reply("answer", self.reconnecting.server.config.server(), self.until - sent);
+        match race.run(2, attempt).await {
+            Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
+            Ok(result) => after_unanswered(result),
+            Err(_) => Err(StepError::possible(silence)),
         }
-        let reconnect = self.connect(Some(silent_id), delay);
-        let connection = reconnect.await.ok().filter(|connection| connection.id != silent_id)?;
-        Some(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 
-    /// Waits for a shared connection, and asks for another attempt to connect after each `delay`.
-    async fn connect(&self, silent_id: Option<u64>, delay: Duration) -> Result<Arc<Connection>, StepError> {
-        let (began, delay) = (Instant::now(), delay.min(NO_REPLY_AFTER));
+    /// Sends the step on a new connection, once the first one is silent. The outer error decides nothing.
+    async fn repeat(&self, (id, mut replies): ReplyCount, latest_id: &AtomicU64) -> Result<HedgeResult, StepError> {
+        while let Some(first) = self.reconnecting.current()
+            && first.id == id
+            && first.replies() != replies
+        {
+            replies = first.replies();
+            sleep(self.delay).await;
+        }
+        let connection = self.connect(Some(latest_id.load(Ordering::Relaxed))).await?;
+        if latest_id.swap(connection.id, Ordering::Relaxed) == connection.id {
+            return Err(StepError::not_sent("this connection has the request already"));
+        }
+        match self.request(connection).await {
+            result if is_unanswered(&result) => Err(StepError::not_sent("the new connection broke")),
+            result => Ok(result),
+        }
+    }
+
+    /// Waits for a connection. It is the one with the id `silent` only if that has replied meanwhile.
+    async fn connect(&self, silent: Option<u64>) -> Result<StepConnection<'a>, StepError> {
+        if let Some((pool, slots)) = self.confirming {
+            return Ok(StepConnection::Pooled(Box::new(match silent {
+                None => pool.checkout(slots, self.until).await?,
+                Some(_) => pool.checkout_new().await?,
+            })));
+        }
         let pace = ConnectPace {
-            // The attempt from the previous round is a little younger than the delay.
-            stalled_after: delay * 3 / 4,
+            stalled_after: self.delay.min(NO_REPLY_AFTER),
             // Only a renewal shortens the backoff, so that a flood of short calls causes no flood of connections.
             max_pause: match self.step {
-                Step::Renew(_) => delay,
+                Step::Renew(_) => self.delay,
                 _ => Duration::MAX,
             },
             until: self.until,
         };
-        loop {
-            let connecting = self.reconnecting.reconnect(silent_id, pace);
-            match timeout_at(self.until.min(Instant::now() + delay), connecting).await {
-                Ok(result) => return result,
-                Err(_) if Instant::now() >= self.until => return Err(self.reconnecting.timed_out(self.until - began)),
-                Err(_) => {}
-            }
-        }
+        let connection = self.reconnecting.reconnect(silent, pace).await?;
+        Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 }
 
@@ -253,23 +208,6 @@ fn is_unanswered(outcome: &HedgeResult) -> bool {
 enum StepConnection<'a> {
     Shared(Checkout<'a>),
     Pooled(Box<PoolCheckout<'a>>),
-}
-
-impl StepConnection<'_> {
-    /// The connection, if other requests use it too and their replies show that it is alive.
-    fn shared(&self) -> Option<Arc<Connection>> {
-        match self {
-            Self::Shared(checkout) => Some(Arc::clone(checkout)),
-            Self::Pooled(_) => None,
-        }
-    }
-
-    fn check_in(self) {
-        match self {
-            Self::Shared(checkout) => checkout.check_in(),
-            Self::Pooled(checkout) => checkout.check_in(),
-        }
-    }
 }
 
 impl Deref for StepConnection<'_> {

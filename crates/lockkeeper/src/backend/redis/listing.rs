@@ -67,7 +67,6 @@ pub(super) fn list<'a>(
         let reply = connection.request(&scan, until).await?;
         let (cursor, keys) = parse_page(&reply).ok_or_else(not_understood)?;
         let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
-        connection.check_in();
         let is_last = cursor == 0 && (at.is_in_queues || pattern.is_everything());
         at.is_in_queues |= cursor == 0;
         (at.cursor, at.failovers) = (cursor, failovers);

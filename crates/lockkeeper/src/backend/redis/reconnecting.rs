@@ -1,18 +1,18 @@
 //! A shared connection that is opened on demand and replaced when it fails.
 
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
 use super::server::Server;
-use crate::base::limits::Backoff;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::{Backoff, NO_REPLY_AFTER};
 use crate::base::task::spawn;
 use crate::engine::{Cause, StepError};
 
@@ -50,7 +50,8 @@ impl ReconnectState {
 /// How soon a caller needs another attempt to connect.
 #[derive(Clone, Copy)]
 pub(super) struct ConnectPace {
-    /// The age at which a running attempt no longer keeps the caller from starting another.
+    /// The age at which a running attempt no longer keeps the caller from starting another. A single lost packet
+    /// can stall an attempt for longer than a lease.
     pub(super) stalled_after: Duration,
     /// The longest backoff that the caller accepts.
     pub(super) max_pause: Duration,
@@ -99,14 +100,7 @@ impl ReconnectingConnection {
 
     /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
     pub(super) fn connection(self: &Arc<Self>, until: Instant) -> BoxFuture<'_, ConnectResult> {
-        Box::pin(async move {
-            if let Some(connection) = self.current() {
-                return Ok(connection);
-            }
-            let began = Instant::now();
-            let connecting = timeout_at(until, self.reconnect(None, ConnectPace::unhurried(until)));
-            connecting.await.map_err(|_| self.timed_out(until - began))?
-        })
+        self.reconnect(None, ConnectPace::unhurried(until))
     }
 
     /// Like [`connection`](Self::connection), but probes the connection if the caller's request gets no reply.
@@ -114,36 +108,33 @@ impl ReconnectingConnection {
         Ok(Checkout::new(self, self.connection(until).await?))
     }
 
-    /// The error of a caller that has `waited` for a connection. That of the last attempt says more than a timeout.
-    pub(super) fn timed_out(&self, waited: Duration) -> StepError {
-        let no_reply = || StepError::none(Cause::no_reply("connection", self.server.config.server(), waited));
-        self.last_error.borrow().clone().unwrap_or_else(no_reply)
-    }
-
     /// Waits for the next attempt that ends, and starts one if necessary. Dropping the future cancels no attempt.
     ///
-    /// Returns the connection with the id `silent` only if it replies to a ping before a new one is open.
+    /// Returns the connection with the id `silent` only if it replies before a new one is open.
     pub(super) fn reconnect(
         self: &Arc<Self>,
         mut silent: Option<u64>,
         pace: ConnectPace,
     ) -> BoxFuture<'_, ConnectResult> {
         Box::pin(async move {
+            let began = Instant::now();
             let mut last_error = self.last_error.subscribe();
             loop {
                 if let Some(connection) = self.current().filter(|connection| Some(connection.id) != silent) {
                     return Ok(connection);
                 }
-                match self.start_connecting(silent, pace) {
-                    None => drop(last_error.changed().await),
-                    Some(due) if due > pace.until && last_error.borrow().is_some() => {
-                        return Err(self.timed_out(Duration::ZERO));
-                    }
-                    Some(due) if timeout_at(due, last_error.changed()).await.is_err() => continue,
-                    Some(_) => {}
+                let due = self.start_connecting(silent, pace).unwrap_or(pace.until);
+                let now = Instant::now();
+                if now >= pace.until || (due > pace.until && last_error.borrow().is_some()) {
+                    // The error of the last attempt says more than a timeout.
+                    let silence = Cause::no_reply("connection", self.server.config.server(), pace.until - began);
+                    return Err(last_error.borrow().clone().unwrap_or(StepError::none(silence)));
                 }
-                last_error.borrow().clone().map_or(Ok(()), Err)?;
-                silent = None;
+                let pause = pace.stalled_after.min(due.min(pace.until) - now);
+                if timeout(pause, last_error.changed()).await.is_ok() {
+                    last_error.borrow().clone().map_or(Ok(()), Err)?;
+                    silent = None;
+                }
             }
         })
     }
@@ -180,9 +171,16 @@ impl ReconnectingConnection {
         let (this, server) = (Arc::downgrade(self), Arc::clone(&self.server));
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
         spawn(&self.runtime, async move {
+            let replies = current.as_ref().map(|silent| silent.replies());
+            let opened = Connection::open(&server).await.map(Arc::new);
+            let server = server.config.server();
             let result = match current {
-                Some(silent) => ping_or_replace(silent).await,
-                None => open(&server).await,
+                // A slow server keeps its connection.
+                Some(slow) if Some(slow.replies()) != replies && !slow.is_closed() => Ok(slow),
+                Some(_) if opened.is_ok() => {
+                    opened.inspect(|_| tracing::debug!(%server, "a silent connection is replaced"))
+                }
+                _ => opened.inspect_err(|error| tracing::debug!(%server, ?error, "no connection")),
             };
             if let Some(this) = this.upgrade() {
                 this.finish_attempt(began, result);
@@ -213,34 +211,20 @@ impl ReconnectingConnection {
         let (running, this, connection) = (Arc::new(()), Arc::downgrade(self), Arc::clone(connection));
         state.probe = Arc::downgrade(&running);
         spawn(&self.runtime, async move {
-            let (_running, replies) = (running, connection.replies());
-            drop(timeout(NO_REPLY_AFTER, connection.ping()).await);
-            if let Some(this) = this.upgrade().filter(|_| connection.replies() == replies) {
-                // If the backoff allows no attempt now, the next unanswered request starts one.
+            let replies = connection.replies();
+            let mut ping = pin!(connection.ping());
+            if timeout(NO_REPLY_AFTER, &mut ping).await.is_ok() || connection.replies() != replies {
+                return;
+            }
+            // If the backoff allows no attempt now, the next unanswered request starts one.
+            if let Some(this) = this.upgrade() {
                 this.start_connecting(Some(connection.id), ConnectPace::unhurried(Instant::now()));
             }
+            drop(running);
+            // A late reply still counts for the connection.
+            drop(timeout(connection.server.config.options.connect_limit, ping).await);
         });
     }
-}
-
-async fn open(server: &Arc<Server>) -> ConnectResult {
-    let result = Connection::open(server).await.map(Arc::new);
-    result.inspect_err(|error| tracing::debug!(server = %server.config.server(), ?error, "no connection"))
-}
-
-/// Returns the silent connection or a new one, whichever replies first. So a slow server keeps its connection.
-async fn ping_or_replace(silent: Arc<Connection>) -> ConnectResult {
-    let replies = silent.replies();
-    let opened = tokio::select! {
-        biased;
-        () = silent.ping() => return Ok(silent),
-        opened = open(&silent.server) => opened,
-    };
-    if silent.replies() != replies {
-        // The connection is alive, and the reply to the ping is queued behind others.
-        return Ok(silent);
-    }
-    opened.inspect(|_| tracing::debug!(server = %silent.server.config.server(), "a silent connection is replaced"))
 }
 
 /// A shared connection with a request in flight.
@@ -250,22 +234,17 @@ async fn ping_or_replace(silent: Arc<Connection>) -> ConnectResult {
 pub(super) struct Checkout<'a> {
     owner: &'a Arc<ReconnectingConnection>,
     connection: Arc<Connection>,
-    /// The connection's reply count before the request, or `None` once the request is answered.
-    replies: Option<u64>,
+    /// The connection's reply count before the request.
+    replies: u64,
 }
 
 impl<'a> Checkout<'a> {
     pub(super) fn new(owner: &'a Arc<ReconnectingConnection>, connection: Arc<Connection>) -> Self {
         Self {
             owner,
-            replies: Some(connection.replies()),
+            replies: connection.replies(),
             connection,
         }
-    }
-
-    /// Ends the checkout after its request was answered.
-    pub(super) fn check_in(mut self) {
-        self.replies = None;
     }
 }
 
@@ -279,7 +258,7 @@ impl Deref for Checkout<'_> {
 
 impl Drop for Checkout<'_> {
     fn drop(&mut self) {
-        if self.replies == Some(self.connection.replies()) && !self.is_closed() {
+        if self.replies == self.connection.replies() && !self.is_closed() {
             self.owner.probe(&self.connection);
         }
     }

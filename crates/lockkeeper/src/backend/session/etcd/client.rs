@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -22,10 +22,9 @@ use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::limits::NO_REPLY_AFTER;
-use crate::base::limits::ReplyPace;
+use crate::base::limits::{NO_REPLY_AFTER, ReplyPace, hedge_delay};
 use crate::base::lock;
-use crate::connect::{HostAddress, HostSearch};
+use crate::connect::{HostSearch, Race};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
@@ -95,8 +94,7 @@ impl EtcdClient {
 
     /// How long the client waits for a reply before it also tries something else.
     fn hedge_delay(&self) -> Duration {
-        let delay = (lock(&self.timeouts).0 / 16).min(self.config.options.response_limit / 4);
-        delay.clamp(NO_REPLY_AFTER / 5, NO_REPLY_AFTER)
+        hedge_delay(self.config.options.response_limit.min(lock(&self.timeouts).0 / 4))
     }
 
     /// How long the client waits for a reply before it gives up the connection.
@@ -197,11 +195,13 @@ impl EtcdClient {
             let current = lock(&self.current).clone();
             // A rebuilt cluster may never respond to an old token, so a failed search discards it.
             let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
-            let result = match current {
-                Some(old) if old.is_retired() => self.connect(Some(&old.address), token).await,
-                Some(old) => self.keep_or_replace(old, token).await,
-                None => self.connect(None, token).await,
+            let attempt = |candidate| match candidate {
+                0 => check_member(current.clone()).map_ok(Ok).boxed(),
+                // Its failure ends the race too.
+                _ => self.connect(current.as_deref(), token.clone()).map(Ok).boxed(),
             };
+            let race = Race::staggered(self.hedge_delay()).run(2, attempt);
+            let result = race.await.expect("the second candidate always has a result");
             if let Ok(connection) = &result {
                 *lock(&self.current) = Some(Arc::clone(connection));
             }
@@ -210,50 +210,20 @@ impl EtcdClient {
         })
     }
 
-    async fn keep_or_replace(&self, old: Arc<MemberConnection>, token: AuthToken) -> MemberSearch {
+    /// Tries all addresses of all members, and that of `old` last. A success retires `old`.
+    async fn connect(&self, old: Option<&MemberConnection>, token: AuthToken) -> MemberSearch {
         let started = Instant::now();
-        let replacement = async {
-            sleep(self.hedge_delay()).await;
-            let limit = self.config.options.connect_limit.max(self.reply_limit());
-            let new = self.connect_within(limit, Some(&old.address), token.clone()).await?;
-            // After a stall of the whole cluster, both connections respond at about the same time.
-            sleep(self.hedge_delay() / 2).await;
-            old.retire(Cause::no_reply("answer", &old.address, started.elapsed()));
-            Ok(new)
-        };
-        let probed = tokio::select! {
-            biased;
-            probed = old.probe() => probed,
-            new = replacement => return new,
-        };
-        if let Err(error) = probed
-            && is_member_fault(&error)
-        {
-            old.retire(error.cause);
-        }
-        if old.is_retired() {
-            self.connect(Some(&old.address), token).await
-        } else {
-            Ok(old)
-        }
-    }
-
-    async fn connect(&self, previous: Option<&HostAddress>, token: AuthToken) -> MemberSearch {
-        let (started, longest) = (Instant::now(), lock(&self.timeouts).1);
-        let limit = self
+        let (shortest, longest) = *lock(&self.timeouts);
+        let mut limit = self
             .connect_pace
             .connect_limit(self.config.options.connect_limit, longest);
-        let result = self.connect_within(limit, previous, token).await;
-        self.connect_pace.note(started.elapsed());
-        result
-    }
-
-    /// Tries all addresses of all members, and `previous` last.
-    async fn connect_within(&self, limit: Duration, previous: Option<&HostAddress>, token: AuthToken) -> MemberSearch {
-        let shortest = lock(&self.timeouts).0;
+        if old.is_some_and(|old| !old.is_retired()) {
+            // A slow member must have the time to answer its probe.
+            limit = limit.max(self.reply_limit());
+        }
         let search = HostSearch {
             hosts: &self.config.members,
-            previous,
+            previous: old.map(|old| &old.address),
             first: 0,
             stagger: self.hedge_delay().min(self.config.options.connect_limit / 4),
             // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
@@ -261,8 +231,31 @@ impl EtcdClient {
             limit,
         };
         let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
-        search.run(open).await.map(Arc::new)
+        let result = search.run(open).await;
+        self.connect_pace.note(started.elapsed());
+        if let Some(old) = old.filter(|old| result.is_ok() && !old.is_retired()) {
+            // After a stall of the whole cluster, both connections respond at about the same time.
+            sleep(self.hedge_delay() / 2).await;
+            old.retire(Cause::no_reply(
+                "answer",
+                &old.address,
+                self.hedge_delay() + started.elapsed(),
+            ));
+        }
+        result.map(Arc::new)
     }
+}
+
+/// Returns the connection if its member responds to a probe.
+async fn check_member(connection: Option<Arc<MemberConnection>>) -> MemberSearch {
+    if let Some(connection) = connection.as_ref().filter(|connection| !connection.is_retired())
+        && let Err(error) = connection.probe().await
+        && is_member_fault(&error)
+    {
+        connection.retire(error.cause);
+    }
+    let usable = connection.filter(|connection| !connection.is_retired());
+    usable.ok_or_else(|| StepError::not_sent("no connection"))
 }
 
 #[cfg(all(test, repository))]

@@ -11,7 +11,7 @@ use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
 use super::progress::SlowProgress;
 use crate::base::clock::Clock;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::hedge_delay;
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
@@ -88,7 +88,7 @@ impl PrimarySearch {
             return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
         }
         let search = HostSearch {
-            stagger: NO_REPLY_AFTER.min(repeat_after / 4),
+            stagger: hedge_delay(repeat_after),
             repeat_after,
             ..search
         };

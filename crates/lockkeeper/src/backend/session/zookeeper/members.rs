@@ -15,8 +15,7 @@ use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::SessionConfig;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
-use crate::base::limits::NO_REPLY_AFTER;
-use crate::base::limits::ReplyPace;
+use crate::base::limits::{ReplyPace, hedge_delay};
 use crate::base::lock;
 use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
@@ -163,7 +162,7 @@ impl ZooKeeperEnsemble {
         let previous = lock(&self.previous).clone();
         let search = HostSearch {
             previous: previous.as_ref(),
-            stagger: NO_REPLY_AFTER.min(limit / 4),
+            stagger: hedge_delay(limit),
             // Each probe has its own limit, so that the error names the silent members.
             limit: limit.saturating_mul(2),
             ..HostSearch::of(&self.config.members)

@@ -1,0 +1,92 @@
+//! Races a silent attempt against others.
+//!
+//! A client cannot tell a dead connection from a slow server. So it never gives up an attempt in order to make
+//! another. It keeps both, and takes the first success. All stores search their hosts in this way, and Redis and etcd
+//! also replace a silent connection.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, timeout};
+
+use crate::base::limits::MIN_POLL_PAUSE;
+use crate::engine::{Cause, StepError};
+
+/// The timing of a race between numbered candidates.
+///
+/// A candidate starts when the one before it has failed or is slow. While one candidate is silent, those that failed
+/// are tried again. They may be electing its successor.
+#[derive(Clone, Copy)]
+pub(crate) struct Race {
+    /// How long a silent candidate delays the next one.
+    pub(crate) stagger: Duration,
+    /// After this time a silent candidate gets a further attempt. The earlier one may have been lost in an outage.
+    pub(crate) repeat_after: Duration,
+    pub(crate) limit: Duration,
+}
+
+impl Race {
+    /// A race without repeats and without a time limit.
+    pub(crate) const fn staggered(stagger: Duration) -> Self {
+        Self {
+            stagger,
+            repeat_after: Duration::MAX,
+            limit: Duration::MAX,
+        }
+    }
+
+    /// Returns the first success, and drops the other attempts.
+    ///
+    /// # Errors
+    /// At the limit, or once all candidates have failed. There is no cause if all were silent.
+    pub(crate) async fn run<'a, T>(
+        self,
+        candidates: usize,
+        mut attempt: impl FnMut(usize) -> BoxFuture<'a, Result<T, StepError>>,
+    ) -> Result<T, Option<Cause>> {
+        let began = Instant::now();
+        let mut running = FuturesUnordered::new();
+        let mut errors = vec![None; candidates];
+        // When each candidate is tried next. The list ends with the first one that has not started.
+        let mut due = vec![Duration::ZERO];
+        while errors.contains(&None)
+            && began.elapsed() < self.limit
+            && let Some(next) = (0..candidates.min(due.len())).min_by_key(|&candidate| due[candidate])
+        {
+            let now = began.elapsed();
+            let unstarted = due.len() - 1;
+            if due[next] <= now {
+                running.push(attempt(next).map(move |result| (next, result)));
+                due[next] = now.saturating_add(self.repeat_after.max(MIN_POLL_PAUSE));
+                due.extend((next == unstarted).then_some(now + self.stagger));
+                continue;
+            }
+            match timeout(due[next].min(self.limit).saturating_sub(now), running.next()).await {
+                Ok(Some((_, Ok(found)))) => return Ok(found),
+                Ok(Some((failed, Err(error)))) => {
+                    let retry = began.elapsed() + self.stagger.max(MIN_POLL_PAUSE);
+                    due[failed] = if error.is_transient() { retry } else { Duration::MAX };
+                    due[unstarted] = Duration::ZERO;
+                    errors[failed] = Some(error);
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        Err(summary(errors.into_iter().flatten().collect()))
+    }
+}
+
+/// The error that an operator must act on, or else the failure of each candidate.
+fn summary(mut errors: Vec<StepError>) -> Option<Cause> {
+    errors.sort_by_key(|error| (error.is_transient(), error.is_unanswered()));
+    errors.dedup();
+    errors
+        .into_iter()
+        .map(|error| error.cause)
+        .reduce(|all, next| match (all, next) {
+            (Cause::Unreachable(all), Cause::Unreachable(next)) => Cause::Unreachable(format!("{all}; {next}")),
+            (first, _) => first,
+        })
+}
