@@ -48,7 +48,7 @@ use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
-use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE, WaiterPlaces};
+use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
 use self::pool::SessionPool;
@@ -95,7 +95,6 @@ pub(crate) struct SessionEngine {
     /// For [`Engine::last_reply`], in nanoseconds. Heartbeats do not count, because they store nothing under a name.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
-    waiter_places: WaiterPlaces,
     holder_checks: Semaphore,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
@@ -132,7 +131,6 @@ impl SessionEngine {
             sweep_state: Mutex::default(),
             last_reply: AtomicU64::new(0),
             contenders: Mutex::default(),
-            waiter_places: WaiterPlaces::default(),
             holder_checks: Semaphore::new(MAX_HOLDER_CHECKS),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
@@ -186,7 +184,7 @@ impl SessionEngine {
         Some(reply_of(reply))
     }
 
-    async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
+    async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
         let request = step.requests.acquiring(self.now(), u64::MAX)?;
         let (sender, reply) = oneshot::channel();
         let start = || {
@@ -226,15 +224,20 @@ impl SessionEngine {
         })
     }
 
-    async fn reply(&self, lane: Lane, step: Step, limit: Duration) -> Result<Reply, StepError> {
+    /// Each contender finishes its requests before it releases, so an answered release is always final.
+    async fn answer(&self, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+        let sent = self.now();
         let reply = match step {
             Step::Renew(holds) => {
                 let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
-                return Ok(Reply::Renewed(join_all(replies).await));
+                return Ok(Answer::new(Reply::Renewed(join_all(replies).await), sent, 0));
             }
-            Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            Step::Acquire(step) => {
+                let (acquired, stamp) = self.within(limit, self.acquire(step).boxed()).await?;
+                return Ok(Answer::new(Reply::Acquired(acquired), sent, stamp));
+            }
             // All entries have ended with their sessions. After an error, the release would be retried for a lease.
-            Step::Release(_) if self.closed.initialized() => return Ok(Reply::Released(Released::NotThere)),
+            Step::Release(_) if self.closed.initialized() => async { Ok(Reply::Released(Released::NotThere)) }.boxed(),
             Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }
@@ -253,7 +256,7 @@ impl SessionEngine {
         if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
             self.note_reply();
         }
-        Ok(reply)
+        Ok(Answer::new(reply, sent, 0))
     }
 
     /// Signals each change of the channel's name, until the task is aborted.
@@ -299,10 +302,7 @@ impl Engine for SessionEngine {
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        let sent = self.now();
-        // Each contender finishes its requests before it releases, so an answered release is always final.
-        let answer = move |reply| Answer::new(reply, sent, 0);
-        self.reply(lane, step, limit).map_ok(answer).boxed()
+        self.answer(lane, step, limit).boxed()
     }
 
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {

@@ -153,6 +153,7 @@ impl Dispatcher {
             (AttemptOutcome::Failed(_), Some(position)) => position.report_failure(),
             // The server may have lost its queue, and then it will not wake the next waiter either.
             (AttemptOutcome::Granted(_), Some(position)) if !was_woken => position.next_poll = Duration::ZERO,
+            (AttemptOutcome::Busy(_), position) => PollPosition::follow_entry(position, queue, attempt.replied_at()),
             _ => {}
         }
         match outcome {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::WaitQueue;
+use crate::base::kind::ObjectKind;
 use crate::service::lock;
 
 /// How long a waiter that has become first waits before it polls. In a fast queue it gets the lock sooner.
@@ -48,9 +49,23 @@ impl PollPosition {
     /// Adds the waiter of a private queue, whose entry has this stamp.
     pub(super) fn new(queue: &Arc<WaitQueue>, stamp: u64) -> Self {
         let shared = queue.shared();
-        let (key, next_poll) = ((stamp, queue.key.caller), FIRST_POLL_DELAY);
+        let key = (stamp, queue.key.caller);
+        // A session keeps its entries alive, so a poll there only makes up for a lost event.
+        let next_poll = if queue.target.is_in_session() {
+            queue.core.settings.recheck
+        } else {
+            FIRST_POLL_DELAY
+        };
         lock(&shared.poll_order.waiters).insert(key, Arc::clone(queue));
         Self { shared, key, next_poll }
+    }
+
+    /// Updates a position on a store with sessions. There each refusal has the stamp of the entry, which may be new.
+    pub(super) fn follow_entry(position: &mut Option<Self>, queue: &Arc<WaitQueue>, stamp: Option<u64>) {
+        let is_ordered = queue.target.is_in_session() && queue.target.spec.kind == ObjectKind::FairMutex;
+        if is_ordered && position.as_ref().map(|own| own.key.0) != stamp {
+            *position = stamp.map(|stamp| Self::new(queue, stamp));
+        }
     }
 
     /// Whether no waiter was enqueued earlier. Any of those with the same time may be the first, so they all poll.

@@ -1,4 +1,4 @@
-//! Many waiters of one keeper, each with its own entry. Only the first of them poll often.
+//! Many waiters of one keeper, each with its own entry. Only the first of them polls.
 
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::simulation::{CallKind, Flavour, Matcher, SessionOptions};
@@ -90,6 +90,6 @@ async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavou
     let _waiter = fair_waiters(&other, 1).await;
     let reads = || other.link.count(&Matcher::kind(CallKind::Read).named("a"));
     let before = reads();
-    sleep(secs(340)).await;
+    sleep(secs(34)).await;
     assert_eq!(reads() - before, 1);
 }

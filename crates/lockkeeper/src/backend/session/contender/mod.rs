@@ -5,7 +5,6 @@
 //! retries a removal until it is certain.
 
 mod entries;
-mod place;
 mod waiting_session;
 
 use std::future::pending;
@@ -17,11 +16,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use self::place::WaiterPlace;
-pub(super) use self::place::WaiterPlaces;
 use super::SessionEngine;
 use super::pool::SessionUse;
-use super::snapshot::{Entry, Role, TokenBlock};
+use super::snapshot::{Entry, TokenBlock};
 use super::store::{SessionFuture, WatchEvent};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -31,9 +28,6 @@ use crate::engine::{Acquire, Acquired, Busy, Lane, Released, RemovalNotice, Rene
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
 const RESULT_TTL: Duration = Duration::from_millis(100);
-
-/// The same for a waiter that is [far back](place). It has a limit, because the callers ahead may no longer be polled.
-const FAR_BACK_RESULT_TTL: Duration = Duration::from_secs(300);
 
 /// How long a hold stays without a watch after its grant, or after a failure. Most holds end sooner, and save a read.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
@@ -49,7 +43,8 @@ pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
 /// A step for a contender, with the channel for its reply.
 #[derive(Debug)]
 pub(super) enum ContenderStep {
-    Acquire(ReplySender<Acquired>),
+    /// The reply comes with its [stamp](Contender::stamp).
+    Acquire(ReplySender<(Acquired, u64)>),
     /// Extends the lease. In the background lane it reads nothing, and relies on the watch of the entries.
     Renew(Duration, Lane, ReplySender<Renewed>),
     Release(ReplySender<Released>),
@@ -77,8 +72,6 @@ pub(super) struct Contender {
     pub(super) entries: Vec<Entry>,
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
     standing: Standing,
-    /// Set while waiting.
-    place: Option<WaiterPlace>,
     /// When the servers last confirmed `standing`.
     confirmed: Moment,
     /// Whether a failed write may have left, or may still leave, other entries than `entries`.
@@ -130,7 +123,6 @@ impl Contender {
             entries: Vec::new(),
             watch: None,
             standing: Standing::Idle,
-            place: None,
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,
             has_unread_refusal: false,
@@ -195,8 +187,9 @@ impl Contender {
         match step {
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
             ContenderStep::Acquire(reply) => {
-                let unread = reply.send(self.acquire().await);
-                self.has_unread_refusal = self.step.waiting.is_none() && matches!(unread, Err(Ok(Acquired::Busy(_))));
+                let unread = reply.send(self.acquire().await.map(|acquired| (acquired, self.stamp())));
+                self.has_unread_refusal =
+                    self.step.waiting.is_none() && matches!(unread, Err(Ok((Acquired::Busy(_), _))));
             }
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
             ContenderStep::Renew(lease, lane, reply) => drop(reply.send(self.renew(lease, lane).await)),
@@ -205,9 +198,7 @@ impl Contender {
     }
 
     async fn acquire(&mut self) -> Result<Acquired, StepError> {
-        let is_far_back = self.place.as_ref().is_some_and(WaiterPlace::is_far_back);
-        let ttl = if is_far_back { FAR_BACK_RESULT_TTL } else { RESULT_TTL };
-        let is_fresh = self.engine.now().since(self.confirmed) < ttl;
+        let is_fresh = self.engine.now().since(self.confirmed) < RESULT_TTL;
         let is_known = match self.standing {
             Standing::Idle | Standing::Waiting { .. } if self.has_unread_refusal => true,
             Standing::Idle => false,
@@ -269,6 +260,15 @@ impl Contender {
         }
     }
 
+    /// Orders the waiters of a name as their entries are ordered. It is 0 unless a watch will wake this waiter.
+    fn stamp(&self) -> u64 {
+        let entry = self
+            .entries
+            .first()
+            .filter(|_| self.is_queued() && self.watch.is_some());
+        entry.map_or(0, |entry| entry.position.unsigned_abs() + 1)
+    }
+
     /// Whether the owner id waits in the queue.
     pub(super) fn is_queued(&self) -> bool {
         matches!(self.standing, Standing::Waiting { .. }) && !self.entries.is_empty()
@@ -289,11 +289,6 @@ impl Contender {
             Standing::Holding(_) => self.confirmed.plus(Duration::from_millis(self.step.lease)),
         };
         self.standing = standing;
-        // The old place goes first, because the new one may be the same.
-        self.place = None;
-        if self.is_queued() && self.entries[0].role != Role::Reader {
-            self.place = Some(self.engine.waiter_places.take(&self.step.target.name, &self.entries[0]));
-        }
     }
 
     /// Reacts to the end of the watch.
@@ -323,7 +318,7 @@ impl Contender {
 
     fn wake_waiter(&self) {
         if let Some(waiter) = self.engine.waiter_signals.get(self.step.owner.as_str()) {
-            waiter.signal();
+            waiter.message(None);
         }
     }
 
