@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -23,13 +22,6 @@ const MAX_BATCH_SIZE: usize = 1_000;
 
 /// How early any hold may be renewed in order to join a batch. A long lease allows more; see [`batch_window`].
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
-
-/// How often broken connections may bring the renewals forward. A proxy may close every connection.
-const DISCONNECTION_PAUSE: Duration = Duration::from_secs(1);
-
-/// Early renewals go out in small batches, so that they cannot delay one that is really due.
-const EARLY_BATCH_SIZE: usize = 100;
-const EARLY_BATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The engine's reply to a batch, with one result per hold.
 type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
@@ -136,34 +128,6 @@ impl Renewal {
         }
     }
 
-    /// Renews early whenever a connection breaks, because the server may have restarted without its data.
-    ///
-    /// The holds do not become doubtful, since most connections break for harmless reasons.
-    async fn follow_disconnections(&self) {
-        let Some(disconnections) = self.engine.disconnections() else {
-            return;
-        };
-        loop {
-            disconnections.notified().await;
-            let pause = sleep(DISCONNECTION_PAUSE);
-            let keys = Vec::from_iter(
-                lock(&self.holds)
-                    .iter()
-                    .filter(|(_, hold)| hold.is_renewed())
-                    .map(|(key, _)| *key),
-            );
-            // A key is gone if its hold has been renewed or has ended since.
-            let unchecked = keys.into_iter().filter_map(|key| lock(&self.holds).remove(&key));
-            for (count, hold) in (1..).zip(unchecked) {
-                self.schedule(&hold, self.clock_now());
-                if count % EARLY_BATCH_SIZE == 0 {
-                    sleep(EARLY_BATCH_PAUSE).await;
-                }
-            }
-            pause.await;
-        }
-    }
-
     fn reconfirm(&self, hold: &Arc<Hold>, now: Moment) {
         hold.doubt();
         self.schedule(hold, now);
@@ -254,10 +218,6 @@ impl Renewal {
 
     /// Sends renewals as they become due. Runs until the executor shuts down.
     pub(crate) async fn drive(self: Arc<Self>) {
-        join(self.follow_disconnections(), self.follow_schedule()).await;
-    }
-
-    async fn follow_schedule(self: &Arc<Self>) {
         let mut failovers = self.engine.failovers();
         loop {
             if let Some(failovers) = &mut failovers

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::config::RedisConfig;
 use super::contention::Contention;
@@ -22,8 +22,6 @@ pub(super) struct Server {
     pub(super) uptime: Uptime,
     pub(super) contention: Contention,
     pub(super) connect_pace: ReplyPace,
-    /// Notified when a connection for requests breaks. The masters of a cluster share it.
-    pub(super) disconnections: Arc<Notify>,
     locator: Locator,
     /// Whether a key has been found on another server than the first key of a script.
     is_spread: AtomicBool,
@@ -50,7 +48,6 @@ impl Server {
             uptime: Uptime::default(),
             contention: Contention::new(),
             connect_pace: ReplyPace::new(),
-            disconnections: Arc::default(),
             locator,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),

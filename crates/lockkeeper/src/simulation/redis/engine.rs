@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::server::{ModelServer, micros};
@@ -35,7 +35,6 @@ pub(super) struct ModelEngine {
     options: ModelOptions,
     signals: Arc<SignalTable>,
     failovers: watch::Receiver<u64>,
-    disconnections: Arc<Notify>,
     uptime: Uptime,
     /// The server's run when the engine last connected. Only a keeper with a quarantine needs to connect.
     connected_to: Mutex<Option<u64>>,
@@ -51,7 +50,6 @@ impl ModelEngine {
         options: ModelOptions,
         signals: Arc<SignalTable>,
     ) -> Self {
-        let disconnections = Arc::default();
         Self {
             link: link.clone(),
             server: server.clone(),
@@ -59,8 +57,7 @@ impl ModelEngine {
             process,
             options,
             signals,
-            failovers: server.add_client(process, link, Arc::clone(&disconnections)),
-            disconnections,
+            failovers: server.add_client(process, link),
             uptime: Uptime::default(),
             connected_to: Mutex::new(None),
             round_trips: AtomicU64::new(0),
@@ -258,10 +255,6 @@ impl Engine for ModelEngine {
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
         self.options.has_sentinels.then(|| self.failovers.clone())
-    }
-
-    fn disconnections(&self) -> Option<&Notify> {
-        Some(&self.disconnections)
     }
 
     fn round_trips(&self) -> u64 {
