@@ -75,9 +75,6 @@ use crate::engine::{
 };
 use crate::error::{Error, Refusal};
 
-/// The routes of the probe for `replicas=`. Each process waits for it once, so it is much shorter than a whole probe.
-const ROUTES_FOR_REPLICAS: usize = 128;
-
 /// Keeps the state on one Redis or Valkey server.
 ///
 /// A connection is driven by the runtime that opened it, and stalls or closes with that runtime. So each runtime that
@@ -192,7 +189,7 @@ impl RedisEngine {
         let sharding = self.on_keeper(async move {
             let until = Instant::now() + limit;
             let connection = background.connection(until).await?;
-            Ok(timeout_at(until, connection.probe(ROUTES_FOR_REPLICAS)).await)
+            Ok(timeout_at(until, connection.probe()).await)
         });
         let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), limit));
         if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {

@@ -52,9 +52,9 @@ impl AdminConnection {
         addresses.map(|(host, port)| self.peer().at(&host, port)).collect()
     }
 
-    /// Probes how the keys behind this address are spread. Returns `None` if there is no reply in time.
+    /// Probes how the keys behind this address are spread. Returns `None` if the probe fails.
     #[cfg(feature = "doctor")]
     pub(crate) async fn sharding(&self) -> Option<super::sharding::Sharding> {
-        tokio::time::timeout_at(self.until(), self.0.sharding()).await.ok()
+        tokio::time::timeout_at(self.until(), self.0.probe()).await.ok()?.ok()
     }
 }

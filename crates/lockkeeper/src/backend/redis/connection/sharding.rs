@@ -11,7 +11,6 @@
 
 use std::sync::atomic::Ordering;
 
-use futures_util::FutureExt;
 use redis::Value;
 
 use super::{Connection, is_script_missing};
@@ -25,15 +24,8 @@ pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.
 /// The start of the keys of a probe.
 pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
-/// How many keys route a whole probe. They all miss a server with a thousandth of the keys in one probe of 1.2 million.
-#[cfg(feature = "doctor")]
-const ROUTES: usize = 14_000;
-
-/// How many routes the first round trip has. It is short, because most refusals and most proxies show at once.
-const FIRST_ROUND_LEN: usize = 16;
-
-/// How many routes each further round trip has.
-const ROUND_LEN: usize = 1_000;
+/// How many keys route a probe. They all miss a server with a hundredth of the keys in one probe of 20,000.
+const ROUTES: usize = 1_000;
 
 /// The reply of a server that has the key.
 const FOUND: Value = Value::Int(1);
@@ -58,16 +50,10 @@ impl Connection {
         self.server.config.of_cluster || self.has_refused_slots.load(Ordering::Relaxed)
     }
 
-    /// Runs a whole probe on this connection. The caller enforces the time limit.
-    #[cfg(feature = "doctor")]
-    pub(in crate::backend::redis) async fn sharding(&self) -> Sharding {
-        self.probe(ROUTES).await.unwrap_or(Sharding::Unknown)
-    }
-
-    /// Probes with this many routes. The caller enforces the time limit.
+    /// Runs a probe. The caller enforces the time limit.
     ///
     /// A probe without a result is an error, so that no caller takes it for one server.
-    pub(in crate::backend::redis) async fn probe(&self, routes: usize) -> Result<Sharding, StepError> {
+    pub(in crate::backend::redis) async fn probe(&self) -> Result<Sharding, StepError> {
         if self.checks_slots() {
             return Ok(Sharding::BySlot);
         }
@@ -78,31 +64,18 @@ impl Connection {
         if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }
-        let (mut left, mut round_len) = (routes, FIRST_ROUND_LEN);
-        while left > 0 {
-            let len = left.min(std::mem::replace(&mut round_len, ROUND_LEN));
-            // The probe's own key is no effect that a caller must undo.
-            match self
-                .probe_round(len)
-                .boxed()
-                .await
-                .map_err(|error| StepError::none(error.cause))?
-            {
-                Sharding::None => left -= len,
-                sharded => return Ok(sharded),
-            }
-        }
-        Ok(Sharding::None)
+        // The probe's own key is no effect that a caller must undo.
+        self.probe_round().await.map_err(|error| StepError::none(error.cause))
     }
 
-    /// Writes a key, looks for it by `len` routes and removes it, in one round trip.
-    async fn probe_round(&self, len: usize) -> Result<Sharding, StepError> {
+    /// Writes a key, looks for it by all routes and removes it, in one round trip.
+    async fn probe_round(&self) -> Result<Sharding, StepError> {
         // A simulation or an application may have seeded the thread's generator.
         let mut random = fastrand::Rng::with_seed(getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)));
         let key = probe_key(random.u64(..));
         let follow_ups = || {
             let mut routes = fastrand::Rng::with_seed(random.get_seed());
-            let finds = (0..len).map(|_| probe_call(&probe_key(routes.u64(..)), &key, "find").1);
+            let finds = (0..ROUTES).map(|_| probe_call(&probe_key(routes.u64(..)), &key, "find").1);
             finds.chain([probe_call(&key, &key, "remove").1]).collect()
         };
         let (script, write) = probe_call(&key, &key, "write");

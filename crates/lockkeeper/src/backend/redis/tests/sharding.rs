@@ -51,9 +51,14 @@ impl Client {
         holds
     }
 
-    /// Runs a whole probe.
+    /// Runs a probe.
     async fn sharding(&self) -> Sharding {
-        Connection::open(&self.engine.server).await.unwrap().sharding().await
+        Connection::open(&self.engine.server)
+            .await
+            .unwrap()
+            .probe()
+            .await
+            .unwrap_or(Sharding::Unknown)
     }
 
     /// Asks for one name at a time, so that each request goes to the server of its name.
@@ -96,7 +101,7 @@ async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     assert_eq!(is_spread, restriction != Restriction::ChecksSlots);
 }
 
-/// The short probe misses this shard about once in four times, and a lazy keeper's callers keep trying.
+/// A probe can miss this shard, and a lazy keeper's callers keep trying.
 #[test(wire)]
 async fn replicas_stay_refused_once_a_small_shard_was_found() {
     let redis = ManagedRedis::start(Restriction::SmallShard).await;
