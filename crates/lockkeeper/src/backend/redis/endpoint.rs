@@ -5,14 +5,12 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, ConnectionAddr, PushInfo, RedisResult, cmd};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, PushInfo, RedisResult};
 use tokio::sync::SetOnce;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
 
 use super::config::RedisConfig;
-use super::refusal::{is_dropped, not_connected, without_resp3};
+use super::refusal::not_connected;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::StepError;
 
@@ -77,17 +75,7 @@ pub(super) fn connect<'a>(
             _ => return open_by_driver(target, &settings).await.map_err(failed),
         };
         let settings = &settings;
-        let attempt = |address: HostAddress| {
-            async move {
-                match open(target, &address, settings.clone()).await {
-                    Err(error) if is_dropped(&error) && closes_at_hello(target, &address).await => {
-                        Err(StepError::none(without_resp3(deployment)))
-                    }
-                    result => result.map_err(failed),
-                }
-            }
-            .boxed()
-        };
+        let attempt = |address| async move { open(target, &address, settings.clone()).await.map_err(failed) }.boxed();
         HostSearch::of(&hosts).run(attempt).await
     })
 }
@@ -103,20 +91,6 @@ async fn open(
         MultiplexedConnection::new_with_config(&target.driver_settings(), stream, settings).await?;
     let task = Some(tokio::spawn(task.boxed()).abort_handle());
     Ok(DriverConnection { multiplexed, task })
-}
-
-/// Whether the server replies to `PING`, but closes the same connection at `HELLO`, as twemproxy does.
-async fn closes_at_hello(target: &RedisConfig, address: &HostAddress) -> bool {
-    let probe = async {
-        let mut stream = BufReader::new(address.open(target.options.tls.as_ref()).await.ok()?);
-        let mut reply = String::new();
-        stream.write_all(&cmd("PING").get_packed_command()).await.ok()?;
-        (&mut stream).take(1_024).read_line(&mut reply).await.ok()?;
-        (reply.starts_with("+PONG") || reply.starts_with("-NOAUTH")).then_some(())?;
-        stream.write_all(&cmd("HELLO").arg(3).get_packed_command()).await.ok()?;
-        stream.read_u8().await.err()
-    };
-    matches!(timeout(target.options.connect_limit / 2, probe).await, Ok(Some(_)))
 }
 
 /// Connects to a Unix socket, or with the certificates in a user's `redis::Client`, which only the driver can read.

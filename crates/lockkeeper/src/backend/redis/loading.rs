@@ -7,15 +7,13 @@ use redis::cmd;
 
 use super::cluster::map::SlotMap;
 use super::config::Deployment;
-use super::connecting_error;
 use super::connection::admin::AdminConnection;
 use super::connection::sharding::PROBE;
 use super::inspect::INSPECT;
-use super::reply::text;
 use crate::backend::recipes::calls::RENEW;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
-use crate::engine::{Cause, StepError, all_specs};
+use crate::engine::all_specs;
 use crate::error::Error;
 
 /// All scripts, without duplicates.
@@ -116,11 +114,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
 
 async fn load_into(connection: &AdminConnection) -> Result<(), Error> {
     for script in scripts() {
-        let reply = connection.request(cmd("SCRIPT").arg("LOAD").arg(&script.text)).await?;
-        if text(&reply) != Some(&script.hash) {
-            let detail = "SCRIPT LOAD returned an unexpected hash: a proxy may be modifying the scripts".to_owned();
-            return Err(connecting_error(StepError::none(Cause::Unreachable(detail))));
-        }
+        connection.request(cmd("SCRIPT").arg("LOAD").arg(&script.text)).await?;
     }
     Ok(())
 }

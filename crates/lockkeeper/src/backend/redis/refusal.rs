@@ -2,15 +2,13 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
 use redis::{ErrorKind, RedisError, ServerError};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::AsyncReadExt;
 
 use super::config::RedisConfig;
 use crate::engine::{Cause, StepError};
-use crate::error::{Effect, Refusal, TlsFault};
+use crate::error::{Effect, Refusal};
 
 /// Error codes. The code is the first word of an error, but before Redis 7 a script error has it in the middle.
 const CODES: [(&str, Refusal); 21] = [
@@ -140,7 +138,7 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         kind => {
             let cut = kind == ErrorKind::Parse || is_dropped(error);
             let hint = if cut && !config.is_encrypted() {
-                " (if this port expects TLS, use rediss://)"
+                " (if this port expects TLS, use rediss://; a proxy such as twemproxy lacks RESP3, so bypass it)"
             } else {
                 ""
             };
@@ -175,12 +173,12 @@ fn login_refused(code: &str, detail: &str) -> String {
 }
 
 /// Whether the server accepted the connection and then closed it.
-pub(super) fn is_dropped(error: &RedisError) -> bool {
+fn is_dropped(error: &RedisError) -> bool {
     error.is_connection_dropped() && !error.is_connection_refusal()
 }
 
 /// The cause if a server or proxy does not know `HELLO 3`.
-pub(super) fn without_resp3(config: &RedisConfig) -> Cause {
+fn without_resp3(config: &RedisConfig) -> Cause {
     let message = format!(
         "{} does not accept HELLO 3, and Lockkeeper needs RESP3; connect directly to Redis 6.2 or later or to Valkey, \
          because proxies such as twemproxy and Envoy lack it",
@@ -196,25 +194,6 @@ pub(super) fn is_replica(cause: &Cause) -> bool {
         Cause::Refused(Refusal::NotReady, detail) => detail.contains("MASTERDOWN"),
         _ => false,
     }
-}
-
-/// Returns an error if a `rediss` port replies in plain text when probed after `delay`. Otherwise never returns.
-///
-/// A server without TLS may treat the TLS handshake as an incomplete command and never reply. So the client sends it a
-/// plain `PING`, without credentials.
-pub(super) async fn plain_text_port(config: &RedisConfig, delay: Duration) -> StepError {
-    let probe = async {
-        let advice = config.options.tls.as_ref()?.plain_text_advice();
-        tokio::time::sleep(delay).await;
-        let mut stream = TcpStream::connect(config.host_and_port()?).await.ok()?;
-        stream.write_all(b"PING\r\n").await.ok()?;
-        matches!(stream.read_u8().await.ok()?, b'+' | b'-').then_some(advice)
-    };
-    let Some(advice) = probe.await else {
-        return std::future::pending().await;
-    };
-    let message = format!("{}: the port replies in plain text; {advice}", config.server());
-    StepError::none(Cause::Tls(TlsFault::NotTls, message))
 }
 
 fn tls_cause(config: &RedisConfig, error: &RedisError) -> Option<Cause> {

@@ -11,7 +11,7 @@ use super::{Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
-use crate::backend::redis::refusal::{not_connected, plain_text_port, server_refused};
+use crate::backend::redis::refusal::{not_connected, server_refused};
 use crate::backend::redis::reply::{is_master, text, time_reply};
 use crate::backend::redis::server::ServerOffset;
 use crate::base::lease::DEFAULT_LEASE;
@@ -34,12 +34,16 @@ impl Connection {
             tokio::select! {
                 biased;
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
-                error = plain_text_port(&endpoint.config, limit / 2) => Err(error),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }
         };
-        let timed_out =
-            move |_| StepError::not_sent(format!("{}: {}", server.config.server(), no_reply("connection", limit)));
+        // A port without TLS may take the handshake for an incomplete command, and never reply.
+        let tls = server.config.options.tls.as_ref();
+        let hint = tls.map_or_else(String::new, |tls| {
+            format!(" (if this port has no TLS, {})", tls.plain_text_advice())
+        });
+        let silence = no_reply("connection", limit);
+        let timed_out = move |_| StepError::not_sent(format!("{}: {silence}{hint}", server.config.server()));
         Box::pin(async move {
             let config = server.config.with_current_credentials().await?;
             let started = Instant::now();

@@ -61,24 +61,12 @@ impl MemberConnection {
             term: AtomicU64::new(0),
             retirement: SetOnce::new(),
         };
-        let checked = async {
-            if needs_login {
-                connection.log_in(None).await?;
-            }
-            connection.probe().await?;
-            connection.refuse_proxy().await
-        };
-        let Err(error) = checked.await else {
-            return Ok(connection);
-        };
-        let Self { address, config, .. } = &connection;
-        if let Some(tls) = &config.options.tls
-            && matches!(&error.cause, Cause::Unreachable(detail) if detail.ends_with(TLS_PORT_ADVICE))
-            && let Some(cause) = transport::rejection(address, tls, config.options.connect_limit / 2).await
-        {
-            return Err(StepError::none(cause));
+        if needs_login {
+            connection.log_in(None).await?;
         }
-        Err(error)
+        connection.probe().await?;
+        connection.refuse_proxy().await?;
+        Ok(connection)
     }
 
     /// Makes a linearizable read, which needs a leader with a majority. Returns that leader's term, or a later one.

@@ -3,11 +3,9 @@
 use std::future::{Ready, ready};
 use std::io;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -59,13 +57,4 @@ pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Re
     })?;
     let channel = endpoint.connect_with_connector(SingleStream(Some(stream))).await;
     channel.map_err(|error| StepError::none(transport_error(&member, &error).cause))
-}
-
-/// Finds out whether a member rejects the client's certificate.
-///
-/// In TLS 1.3 the rejection follows the handshake. A client that is already writing mostly sees only a broken
-/// connection, so this one only reads.
-pub(super) async fn rejection(address: &HostAddress, tls: &TlsSettings, limit: Duration) -> Option<Cause> {
-    let read = async { address.open(Some(tls)).await?.read_u8().await };
-    tls.cause(&address.to_string(), &timeout(limit, read).await.ok()?.err()?)
 }

@@ -144,9 +144,10 @@ async fn a_server_without_hello_is_refused_for_that() {
         .on(Matcher::command("HELLO"))
         .times(u64::MAX / 2)
         .swallow_reply_then_reset();
-    assert_refused(Keeper::connect(&proxy.url()).await, "RESP3");
-    if let Some((_process, url)) = twemproxy(&server).await {
-        assert_refused(Keeper::connect(&url).await, "RESP3");
+    let twemproxy = twemproxy(&server).await;
+    for url in twemproxy.iter().map(|(_, url)| url.clone()).chain([proxy.url()]) {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(error.is_unreachable() && error.to_string().contains("RESP3"), "{error}");
     }
 }
 

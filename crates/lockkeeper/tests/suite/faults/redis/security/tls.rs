@@ -189,9 +189,9 @@ async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
     let (server, tls) = start();
     let plain = server.address().port();
     let url = format!("rediss://:{SECRET}@localhost:{plain}/?{}", tls.authority.parameter());
-    let (fault, text) = fault_of(&url).await;
-    assert_eq!(fault, "not TLS", "{text}");
-    assert!(text.contains("redis://"), "{text}");
+    let error = Keeper::connect(&url).await.unwrap_err();
+    let text = format!("{error} {error:?}");
+    assert!(text.contains("use redis://") && !text.contains(SECRET), "{text}");
 
     let url = format!("redis://:{SECRET}@localhost:{}", server.tls_address().port());
     let error = Keeper::connect(&url).await.unwrap_err();

@@ -143,10 +143,6 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     for (url, fault) in [
         (url.clone(), "unknown issuer"),
         (format!("{url}?tls-ca={ca}"), "client certificate"),
-        (
-            format!("{}?{}", cluster.url().replacen("redis", "rediss", 1), tls.parameters()),
-            "not TLS",
-        ),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(
@@ -154,6 +150,9 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
             "{url}: {error:?}"
         );
     }
+    let plain_ports = format!("{}?{}", cluster.url().replacen("redis", "rediss", 1), tls.parameters());
+    let error = Keeper::connect(&plain_ports).await.unwrap_err();
+    assert!(error.to_string().contains("for plain text"), "{error}");
     let error = Keeper::connect(&url.replacen("rediss", "redis", 1)).await.unwrap_err();
     assert!(
         error.is_unreachable() && error.to_string().contains("rediss://"),

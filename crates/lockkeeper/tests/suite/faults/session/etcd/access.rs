@@ -166,14 +166,19 @@ async fn tls_checks_both_certificates() {
     for (url, expected) in [
         (url(&stranger, "etcd.test", Some(&client)), "unknown issuer"),
         (url(&authority, "other.test", Some(&client)), "wrong name"),
-        (url(&authority, "etcd.test", None), "client certificate"),
-        (url(&authority, "etcd.test", Some(&untrusted)), "client certificate"),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(
             matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
             "{url}: {error}"
         );
+    }
+    // In TLS 1.3 this rejection follows the handshake, so the client sees a broken connection.
+    for client in [None, Some(&untrusted)] {
+        let error = Keeper::connect(&url(&authority, "etcd.test", client))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("tls-cert=FILE"), "{error}");
     }
     let error = Keeper::connect(&server.url().replace("etcds", "etcd"))
         .await
