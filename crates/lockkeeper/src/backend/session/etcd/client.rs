@@ -3,7 +3,7 @@
 //! A slow reply may come from a busy cluster, or from a member that is frozen or cut off. So the client probes the
 //! member, and then tries new connections too. It moves only if one of those responds first.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -16,7 +16,6 @@ use super::feed_table::Feeds;
 use super::keys::KeyRoot;
 use super::messages::{RequestOp, ResponseOp, Rpc};
 use super::status::is_member_fault;
-use super::txn::MAX_OPERATIONS;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
@@ -28,9 +27,6 @@ use crate::connect::{HostSearch, Race};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
-/// The operations of a group. The rest of the limit is for the lists of the nested transactions.
-pub(super) const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
-
 /// Further requests wait in the client, so that a burst neither floods the member nor runs into the response limit.
 const MAX_IN_FLIGHT: usize = 64;
 
@@ -41,8 +37,6 @@ pub(super) struct EtcdClient {
     pub(super) round_trips: AtomicU64,
     pub(super) this: Weak<Self>,
     pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
-    /// It shrinks when a group exceeds a limit, which a server may have set lower. Then it grows slowly.
-    pub(super) group_capacity: AtomicUsize,
     pub(super) feeds: Arc<Feeds>,
     /// The shortest and the longest of the default lease and the timeouts of all sessions so far.
     timeouts: Mutex<(Duration, Duration)>,
@@ -75,7 +69,6 @@ impl EtcdClient {
             round_trips: AtomicU64::new(0),
             this: Weak::clone(this),
             grouping: Mutex::new(Grouping::new()),
-            group_capacity: AtomicUsize::new(GROUP_CAPACITY),
             feeds: Arc::default(),
             timeouts: Mutex::new((DEFAULT_LEASE, DEFAULT_LEASE)),
             reply_pace: ReplyPace::new(),

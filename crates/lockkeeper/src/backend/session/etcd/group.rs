@@ -5,38 +5,38 @@
 //! If the server refuses a whole group, each write is sent again alone.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::client::{EtcdClient, GROUP_CAPACITY, QueuedWrite};
+use super::client::{EtcdClient, QueuedWrite};
 use super::messages::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use super::status::incomplete_reply;
+use super::txn::MAX_OPERATIONS;
 use crate::backend::session::grouping::Group;
 use crate::backend::session::reply_of;
 use crate::base::random::HashSet;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
-use crate::error::{Effect, Refusal};
+use crate::error::Effect;
 
 /// Writes wait for a group only behind this many requests. With fewer, waiting would cost more than the group saves.
 const MAX_SENDERS: usize = 8;
 
-/// Small groups stay possible after many refusals, because only a group that succeeds raises the capacity again.
-const MIN_CAPACITY: usize = 4;
+/// The operations of a group. The rest of the limit is for the lists of the nested transactions.
+const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
 /// A write counts as one operation for this many bytes. A group thus stays below the 512 KiB that gRPC always accepts,
 /// and a server with a low `--max-request-bytes` refuses it in a way that proves that it had no effect.
 const BYTES_PER_OPERATION: usize = 2_048;
 
+#[derive(Default)]
 struct WriteGroup {
     writes: Vec<QueuedWrite>,
     prefixes: HashSet<String>,
     size: usize,
-    capacity: usize,
 }
 
 impl Group for WriteGroup {
@@ -44,7 +44,7 @@ impl Group for WriteGroup {
 
     fn has_room_for(&self, next: &QueuedWrite) -> bool {
         let has_name = next.prefixes.iter().any(|prefix| self.prefixes.contains(prefix));
-        self.writes.is_empty() || (!has_name && self.size + next.size <= self.capacity)
+        self.writes.is_empty() || (!has_name && self.size + next.size <= GROUP_CAPACITY)
     }
 
     fn add(&mut self, mut write: QueuedWrite) {
@@ -85,7 +85,7 @@ impl EtcdClient {
         // A group that cannot take this write gains nothing by waiting, so it gets a sender of its own.
         let completes_group = grouping.waiting.iter().rev().any(|other| {
             size += other.size;
-            size > self.capacity() || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
+            size > GROUP_CAPACITY || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
         });
         if grouping.push(write, if completes_group { usize::MAX } else { MAX_SENDERS }) {
             let client = self.this.upgrade().expect("the client is in use");
@@ -93,21 +93,12 @@ impl EtcdClient {
         }
     }
 
-    fn capacity(&self) -> usize {
-        self.group_capacity.load(Ordering::Relaxed)
-    }
-
     async fn send_groups(self: Arc<Self>) {
         loop {
-            let group = lock(&self.grouping).fill(WriteGroup {
-                writes: Vec::new(),
-                prefixes: HashSet::default(),
-                size: 0,
-                capacity: self.capacity(),
-            });
+            let group = lock(&self.grouping).fill(WriteGroup::default());
             let alone = match group.writes.len() {
                 0 | 1 => group.writes,
-                _ => self.send_group(group).await,
+                _ => self.send_group(group.writes).await,
             };
             join_all(alone.into_iter().map(|write| self.send_alone(write))).await;
             if !lock(&self.grouping).keeps_sender(MAX_SENDERS) {
@@ -117,12 +108,10 @@ impl EtcdClient {
     }
 
     /// Returns the writes that must be sent again alone.
-    async fn send_group(&self, WriteGroup { writes, size, .. }: WriteGroup) -> Vec<QueuedWrite> {
+    async fn send_group(&self, writes: Vec<QueuedWrite>) -> Vec<QueuedWrite> {
         let requests = writes.iter().map(|write| write.request.clone()).collect();
-        let set_capacity = |capacity| self.group_capacity.store(capacity, Ordering::Relaxed);
         match self.write(TxnRequest::authorised(requests)).await {
             Ok(whole) => {
-                set_capacity(GROUP_CAPACITY.min(self.capacity() + 1));
                 for (write, mut response) in writes.into_iter().zip(whole.responses) {
                     // A nested response has no revision of its own.
                     if let Some(nested) = &mut response.txn {
@@ -132,12 +121,7 @@ impl EtcdClient {
                 }
             }
             // The cause may be the name of any one write, or the size of the group.
-            Err(error) if error.effect == Effect::None && matches!(error.cause, Cause::Refused(..)) => {
-                if matches!(error.cause, Cause::Refused(Refusal::Other, _)) {
-                    set_capacity(MIN_CAPACITY.max(size / 2));
-                }
-                return writes;
-            }
+            Err(error) if error.effect == Effect::None && matches!(error.cause, Cause::Refused(..)) => return writes,
             Err(error) => (writes.into_iter()).for_each(|write| drop(write.reply.send(Err(error.clone())))),
         }
         Vec::new()
