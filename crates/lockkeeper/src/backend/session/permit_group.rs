@@ -151,16 +151,9 @@ impl MergedTransaction {
             let committed = session.commit(from_ref(&change)).await;
             committed.map(|committed| (committed.is_applied, committed.snapshots.into()))
         };
-        let has_readers = callers.iter().any(|(_, is_included)| !is_included);
-        let read = match result.clone() {
-            // A full server refuses the writes, but that must not fail the callers that only read.
-            Err(error) if has_readers && writes(&change) > 0 && !error.is_transient() => {
-                session.read(&change.name).await.map(|snapshot| [snapshot].into())
-            }
-            result => result.map(|(_, snapshots)| snapshots),
-        };
-        let read = read
-            .map(|snapshots| (false, snapshots))
+        let read = result
+            .clone()
+            .map(|(_, snapshots)| (false, snapshots))
             .map_err(|error| StepError::none(error.cause));
         for (reply, is_included) in callers {
             drop(reply.send(if is_included { result.clone() } else { read.clone() }));
