@@ -40,16 +40,13 @@ use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
 use crate::connect::url::invalid;
 use crate::engine::{
-    Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
+    Answer, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
     StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
 
 /// Minimum wait for the remaining nodes once a majority is connected, so that duplicate nodes are detected at once.
 const CONNECT_GRACE: Duration = Duration::from_millis(50);
-
-/// How often a request that arrived after its use-by is retried at once. The refusal reveals the node's time.
-const MAX_LATE_RETRIES: u32 = 2;
 
 const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
 
@@ -155,17 +152,12 @@ impl Quorum {
 }
 
 impl QuorumCall {
-    /// Performs a step on one node. Retries if a wrong estimate of the node's clock made the request late.
+    /// Performs a step on one node.
     async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
         let engine = &self.quorum.nodes[node].engine;
-        let mut retries = 0;
-        loop {
-            let limit = self.until.saturating_duration_since(Instant::now());
-            match engine.perform(self.lane, step.clone(), limit).await {
-                Err(StepError { cause: Cause::Late, .. }) if retries < MAX_LATE_RETRIES => retries += 1,
-                result => return result,
-            }
-        }
+        engine
+            .perform(self.lane, step, self.until.saturating_duration_since(Instant::now()))
+            .await
     }
 
     /// Performs the same step on all nodes, and returns their replies as [`Broadcast::majority`] does.
