@@ -24,6 +24,9 @@ pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 /// The shortest pause between two rounds of a background task whose requests keep failing.
 pub(crate) const MIN_POLL_PAUSE: Duration = Duration::from_millis(100);
 
+/// How often a connection that waits for signals is checked while it is silent.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The shortest [`hedge_delay`]. Replies are often this late on a busy machine.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 

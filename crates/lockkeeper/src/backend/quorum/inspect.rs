@@ -6,14 +6,12 @@ use std::time::Duration;
 use super::broadcast::Broadcast;
 use super::{CONNECT_GRACE, Quorum, QuorumCall};
 use crate::backend::recipes::may_be_data;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::engine::{Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
-
-/// Minimum wait for slow nodes once a majority has replied. It is long because an operator wants to see all nodes.
-const INSPECT_GRACE: Duration = Duration::from_millis(200);
 
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
     let majority = call.quorum.majority;
-    let replies = call.on_all_nodes(step.into(), INSPECT_GRACE).await?;
+    let replies = call.on_all_nodes(step.into(), NO_REPLY_AFTER).await?;
     let mut merged = Inspection::default();
     let mut views = Vec::new();
     for (node, reply) in call.quorum.nodes.iter().zip(replies) {
@@ -55,7 +53,7 @@ pub(super) async fn processes(
         ProcessRequest::Record(_) => CONNECT_GRACE,
         // A majority has the record.
         ProcessRequest::Read(_) => Duration::ZERO,
-        ProcessRequest::ListConnected => INSPECT_GRACE,
+        ProcessRequest::ListConnected => NO_REPLY_AFTER,
     };
     Ok(ProcessList::merged(broadcast.majority(&quorum, grace).await?))
 }

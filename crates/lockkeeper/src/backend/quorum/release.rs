@@ -11,14 +11,12 @@ use super::QuorumCall;
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::engine::{ForceRelease, Release, Released, Reply, StepError, TypedStep};
 use crate::error::NodeOutcome;
 
 /// How long a release waits for earlier releases of the same owner id, instead of sending duplicates.
 const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(50);
-
-/// Minimum wait for slow nodes, when a majority has replied but the outcome depends on the others.
-const RELEASE_GRACE: Duration = Duration::from_millis(250);
 
 /// Minimum wait for slow nodes in a forced release, once a majority has replied.
 const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
@@ -85,7 +83,7 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
             break Some(freed_if(tally.has_majority(), most_receivers));
         }
         if is_available {
-            broadcast.limit_wait(RELEASE_GRACE);
+            broadcast.limit_wait(NO_REPLY_AFTER);
         }
         let (node, reply) = match broadcast.next().await {
             Some((node, reply)) => (node, reply.and_then(Release::reply)),

@@ -10,15 +10,13 @@ use super::acquire::acquire_on_node;
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
+use crate::base::limits::RESPONSE_LIMIT;
 use crate::base::task;
 use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
 use crate::error::NodeOutcome;
 
 /// Minimum wait for slow nodes once part of a batch is decided. The undecided holds are retried.
 const RENEWAL_GRACE: Duration = Duration::from_millis(10);
-
-/// Time limit for restoring a hold on one node.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many holds one task restores in sequence. A burst of restores would delay the node's next renewals.
 const RESTORES_PER_TASK: usize = 32;
@@ -112,7 +110,7 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
 async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indices: Vec<usize>) {
     for index in indices {
         let (entry, state) = &batch[index];
-        call.until = Instant::now() + RESTORE_TIMEOUT;
+        call.until = Instant::now() + RESPONSE_LIMIT;
         let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
         let acquired = acquire_on_node(&call, node, step, state).await;
         if let Ok(Acquired::Granted { .. }) = acquired {

@@ -53,8 +53,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-#[cfg(all(repository, feature = "__simulation"))]
-pub(crate) use self::config::PING_INTERVAL;
 pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
 use self::connection::sharding::Sharding;

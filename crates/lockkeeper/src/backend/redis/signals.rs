@@ -14,12 +14,12 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::config::PING_INTERVAL;
 use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
 use crate::base::limits::Backoff;
+use crate::base::limits::PING_INTERVAL;
 use crate::base::task::spawn;
 use crate::engine::{Channel, SignalChange, SignalTable};
 

@@ -48,7 +48,7 @@ use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::config::SessionConfig;
-use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender, WATCH_RETRY_PAUSE};
+use self::contender::{ContenderStep, MAX_HOLDER_CHECKS, ReplySender};
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
 use self::pool::SessionPool;
@@ -57,6 +57,7 @@ use self::sweep::SweepState;
 use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
+use crate::base::limits::MIN_POLL_PAUSE;
 use crate::base::lock;
 use crate::base::name::{Name, check_unreserved};
 use crate::base::owner::Owner;
@@ -276,7 +277,7 @@ impl SessionEngine {
             };
             if changed.await.is_err() {
                 channel.set_live(false);
-                sleep(WATCH_RETRY_PAUSE).await;
+                sleep(MIN_POLL_PAUSE).await;
             }
         }
     }

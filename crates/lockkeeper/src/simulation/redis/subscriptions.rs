@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::server::ModelServer;
 use crate::backend::recipes::message::Message;
-use crate::backend::redis::PING_INTERVAL;
+use crate::base::limits::PING_INTERVAL;
 use crate::engine::{Channel, Notice, SignalTable};
 use crate::service::OnDrop;
 use crate::simulation::network::{Call, CallKind, Link, pause};

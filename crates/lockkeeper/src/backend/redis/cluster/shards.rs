@@ -18,21 +18,16 @@ use super::not_ready;
 use crate::backend::redis::reply::HostAndPort;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
+use crate::base::limits::MIN_POLL_PAUSE;
 use crate::base::task;
 use crate::engine::{Cause, Engine, StepError};
 use crate::error::Refusal;
 
-/// The shortest pause between two refreshes of the slot map, however many requests fail.
-const MIN_REFRESH_PAUSE: Duration = Duration::from_millis(100);
-
 /// How long the slot map is polled after a failure, since a failover takes time.
 const MAP_POLL_DURATION: Duration = Duration::from_secs(10);
 
-/// The pause between two of these polls.
+/// The pause between two of these polls, and between two checks whether the engine was dropped.
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often the idle refresh task checks whether the engine was dropped.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one node may take to return the slot map.
 pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -279,13 +274,13 @@ async fn refresh_on_demand(shards: Weak<Shards>) {
         let wanted = shards.refresh_wanted.notified();
         if Instant::now() < poll_until {
             let _ = timeout(MAP_POLL_INTERVAL, wanted).await;
-        } else if timeout(IDLE_CHECK_INTERVAL, wanted).await.is_ok() {
+        } else if timeout(MAP_POLL_INTERVAL, wanted).await.is_ok() {
             poll_until = Instant::now() + MAP_POLL_DURATION;
         } else {
             continue;
         }
         shards.refresh().await;
         drop(shards);
-        sleep(MIN_REFRESH_PAUSE).await;
+        sleep(MIN_POLL_PAUSE).await;
     }
 }

@@ -1,16 +1,10 @@
 //! Subscribes to each channel on the master of its slot, and follows the slot when it moves.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
-
-use tokio::time::timeout;
 
 use super::shards::Shards;
 use crate::backend::redis::slot::slot_of;
 use crate::engine::Channel;
-
-/// How often a slot without a usable master is checked, unless the slot map changes first.
-const NO_MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Relays the signals of the slot's current master to `channel`.
 pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
@@ -18,7 +12,7 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
     let current_master = || shards.upgrade()?.known_master(slot);
     while let Some(mut map_changes) = shards.upgrade().map(|shards| shards.changes()) {
         let Some(master) = current_master() else {
-            let _ = timeout(NO_MASTER_RETRY_INTERVAL, map_changes.changed()).await;
+            let _ = map_changes.changed().await;
             continue;
         };
         let subscription = master.listen(channel.name());

@@ -18,9 +18,6 @@ use crate::connect::url::{Login, is_loopback};
 use crate::connect::{ConnectOptions, authority};
 use crate::engine::StepError;
 
-/// How often a subscribed connection is pinged, and how long the reply may take.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The servers that a URL names.
 #[derive(Debug)]
 pub(crate) enum Deployment {

@@ -8,9 +8,9 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
-use crate::backend::redis::config::PING_INTERVAL;
 use crate::backend::redis::reply::text;
 use crate::base::limits::Backoff;
+use crate::base::limits::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task::spawn;
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use super::*;
-use crate::backend::redis::config::PING_INTERVAL;
+use crate::base::limits::PING_INTERVAL;
 use crate::engine::{Channel, Subscription};
 
 async fn live(channel: &Channel) {

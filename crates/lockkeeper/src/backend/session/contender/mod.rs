@@ -23,6 +23,7 @@ use super::store::{SessionFuture, WatchEvent};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::limits::Backoff;
+use crate::base::limits::MIN_POLL_PAUSE;
 use crate::base::lock;
 use crate::engine::{Acquire, Acquired, Busy, Lane, Released, RemovalNotice, Renewed, StepError};
 
@@ -34,9 +35,6 @@ const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// How many holders of one keeper start their watch at a time. A burst of them would otherwise delay the heartbeat.
 pub(super) const MAX_HOLDER_CHECKS: usize = 16;
-
-/// The pause before a failed watch is reported, so that watches which always fail become polling.
-pub(super) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
 
@@ -311,7 +309,7 @@ impl Contender {
             }
             // If this fails, the waiter's own request reports why.
             Ok(_) => drop(self.contend().await),
-            Err(_) => sleep(WATCH_RETRY_PAUSE).await,
+            Err(_) => sleep(MIN_POLL_PAUSE).await,
         }
         self.wake_waiter();
     }

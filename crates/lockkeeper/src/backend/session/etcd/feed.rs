@@ -6,7 +6,6 @@
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -19,11 +18,9 @@ use super::feed_table::{Feed, FeedTable, Feeds};
 use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::mirror::KeyMirror;
 use super::txn::end_of;
+use crate::base::limits::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task;
-
-/// How often unused watches are cancelled, and a silent member is probed.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Feeds {
     /// Returns the mirror of a name's prefix. It ends if the stream breaks, or if the server cancels a watch.
@@ -88,7 +85,7 @@ impl Feeds {
     /// Returns when no watch is left, when the stream has stalled, or when no member responds.
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
-            sleep(UPKEEP_INTERVAL).await;
+            sleep(PING_INTERVAL).await;
             let has_stalled = lock(&self.0).feeds.values().any(|feed| feed.mirror.has_ended());
             if !lock(&self.0).cancel_unused() {
                 return;

@@ -28,13 +28,11 @@ use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::limits::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task;
 use crate::connect::ServerStream;
 use crate::engine::{Cause, SessionProof, StepError};
-
-/// How long a connection with watches may be silent before the client checks it.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Further calls wait in the client. A session has only one connection, so a heartbeat waits for those in flight.
 const MAX_IN_FLIGHT: usize = 64;
@@ -307,8 +305,8 @@ impl ZooKeeperConnection {
     /// Finds a member that is frozen or cut off, which would leave a waiter unaware of a release.
     async fn probe_while_silent(&self) -> Infallible {
         loop {
-            sleep(PROBE_INTERVAL / 2).await;
-            if self.claim_probe(PROBE_INTERVAL) {
+            sleep(PING_INTERVAL / 2).await;
+            if self.claim_probe(PING_INTERVAL) {
                 // This needs the leader but not its disk. Without a reply, `run` closes the connection.
                 drop(self.run_at_once(async |client| client.sync("/").await).boxed().await);
             }
