@@ -17,6 +17,8 @@ pub(crate) enum Violation {
     WriterBesideReader,
     TooManyPermits,
     TokenFell,
+    /// A hold was valid again after its deadline had passed.
+    Revived,
     JobRanTwice,
     LatchOpenedEarly,
     BarrierOpenedShort,
@@ -58,6 +60,8 @@ struct Holding {
     handle: Option<HoldHandle<()>>,
     /// Whether a fault has voided the promise of exclusion.
     is_excused: bool,
+    /// Whether the deadline has passed during a suspend.
+    has_expired: bool,
 }
 
 impl Holding {
@@ -85,6 +89,17 @@ pub(crate) struct Checker(RefCell<CheckerState>);
 #[derive(Debug)]
 pub(crate) struct Reliance<'a>(&'a Checker, u64);
 
+impl Reliance<'_> {
+    /// Checks that a hold which has expired is lost.
+    pub(crate) fn check_loss(&self) -> Result<(), Finding> {
+        let holding = &self.0.0.borrow().holdings[&self.1];
+        if holding.has_expired && holding.is_valid() {
+            return Err((Violation::Revived, format!("{:?}", holding.names)));
+        }
+        Ok(())
+    }
+}
+
 impl Drop for Reliance<'_> {
     fn drop(&mut self) {
         self.0.0.borrow_mut().holdings.remove(&self.1);
@@ -102,6 +117,7 @@ impl Checker {
         let mut state = self.0.borrow_mut();
         let holding = Holding {
             is_excused: handle.is_some() && state.excuses_now(link),
+            has_expired: false,
             link: link.clone(),
             names,
             handle,
@@ -140,6 +156,17 @@ impl Checker {
             state.period_began = Some(called);
         }
         Ok(())
+    }
+
+    /// Notes which holds a suspend will outlast. Asking them afterwards would itself mark them as lost.
+    pub(crate) fn before_suspend(&self, link: &Link, length: Duration) {
+        for holding in self.0.borrow_mut().holdings.values_mut() {
+            if let Some(handle) = &holding.handle
+                && holding.link.number() == link.number()
+            {
+                holding.has_expired |= handle.remaining() <= length;
+            }
+        }
     }
 
     pub(crate) fn last_token(&self, name: &str) -> u64 {

@@ -163,3 +163,10 @@ fn a_deadline_survives_a_partition_after_a_slow_reply(extent: Extent) {
 fn a_long_hold_survives_a_partition_after_a_slow_reply(store: Store) {
     survives(Extent::Sample, &long_hold(store), partitions_after_slow_replies);
 }
+
+#[test(model = [Store::Redis, Store::Quorum])]
+fn a_long_hold_survives_a_suspend_before_each_reply(store: Store) {
+    // One ends before the deadline, and one between that deadline and the one which the reply would confirm.
+    let plans = |call| [LEASE / 3, LEASE * 3 / 4].map(|length| Plan::at([(call, Mishap::Suspend(length))]));
+    survives(Extent::Whole, &long_hold(store), |calls| (0..calls).flat_map(plans));
+}

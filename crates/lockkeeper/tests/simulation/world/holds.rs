@@ -149,7 +149,7 @@ async fn work(
 ) -> Result<(), Finding> {
     let (names, handle) = (guard.names(), guard.handle());
     world.note(client, format_args!("holds {names:?}"));
-    let _reliance = world.checker.granted(&client.link, names, handle.clone())?;
+    let reliance = world.checker.granted(&client.link, names, handle.clone())?;
     if turn.work >= LEASE / 3 {
         world.delays_others(turn.work);
     }
@@ -159,6 +159,7 @@ async fn work(
     if !turn.work.is_zero() {
         sleep(turn.work).await;
     }
+    reliance.check_loss()?;
     let state = handle.map(|hold| hold.state());
     world.note(client, format_args!("ends its work, {state:?}"));
     if let Some(HoldState::Lost(reason)) = state {

@@ -27,7 +27,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
         let has_orphans = faults.has_crash || faults.has_late_copy || !faults.stepped_back.is_zero();
         (faults.end, has_orphans.then(|| ORPHAN_EXPIRY + faults.stepped_back))
     };
-    for Client { keeper, link } in &clients {
+    for Client { keeper, link, .. } in &clients {
         let stats = keeper.stats();
         if stats.held + stats.waiting > 0 {
             return Err((Violation::Leaked, format!("client {} has {stats:?}", link.number())));
@@ -57,7 +57,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
             };
             // So would the end of an idle session.
             let mut anchors = JoinSet::new();
-            for Client { keeper, link } in &clients {
+            for Client { keeper, link, .. } in &clients {
                 let mutex = keeper
                     .mutex(format!("{ANCHOR}{}", link.number()))
                     .lease(Lease::renewed(LEASE));

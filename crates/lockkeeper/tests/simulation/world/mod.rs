@@ -4,6 +4,7 @@
 //! [`Store`], and [plans](plan) its faults in advance. It checks:
 //!
 //! - **Exclusion and token order** at each grant ([`checker`]), and the rounds of a [`latch`] or [`barrier`].
+//! - **That a loss is final**, even if a reply from before a suspend is handled after it.
 //! - **Progress.** Each call ends within [`PROGRESS_BOUND`](state::PROGRESS_BOUND) of the last fault, while the other
 //!   callers keep contending. Without a fault, no call fails, no hold is lost, and no waiter needs its recheck.
 //! - **That nothing outlives its owner** ([`leftovers`]).
@@ -51,6 +52,13 @@ fn subjects() -> impl Iterator<Item = (Store, Object)> {
 #[test(model = subjects())]
 fn survives_random_faults((store, object): (Store, Object)) {
     soak(30, || Scenario::random(store, object));
+}
+
+#[test(model = subjects().filter(|(_, object)| !matches!(object, Object::Latch | Object::Barrier)))]
+fn survives_interleaved_steps((store, object): (Store, Object)) {
+    // A read-write lock has the most kinds of steps that can meet.
+    let holds = if object == Object::RwLock { 400 } else { 30 };
+    soak(holds, || Scenario::interleaved(store, object));
 }
 
 #[test(long = subjects())]

@@ -32,6 +32,8 @@ pub(crate) enum Mishap {
     Call(Fault),
     ClockBack(Duration),
     ClockForward(Duration),
+    /// The client's machine sleeps for this long before it handles the reply. Its clock goes on, but not its timers.
+    Suspend(Duration),
     /// A server of Redis restarts without its data.
     DataLoss,
     /// The servers end the client's session before its timeout.
@@ -97,13 +99,16 @@ impl Mishap {
         })
     }
 
-    /// The faults of a server. A run has one kind, because tokens are promised to survive each alone.
-    fn of_the_server(store: Store, object: Object) -> fn() -> Self {
+    /// The faults of a machine. A run has one kind, because tokens are promised to survive each alone.
+    fn of_a_machine(store: Store, object: Object) -> fn() -> Self {
         let back = || Self::ClockBack(one_of(CLOCK_STEPS));
         let forward = || Self::ClockForward(one_of(CLOCK_STEPS));
         // These objects are nothing but their data.
         let is_data = matches!(object, Object::CountingSemaphore | Object::Latch | Object::Barrier);
-        match (store, fastrand::u8(..4)) {
+        // The servers' clocks do not follow a simulated suspend, so it would shorten a job's period.
+        let is_job = matches!(object, Object::JobLock | Object::PlainJobLock);
+        match (store, fastrand::u8(..5)) {
+            (_, 4) if !is_job => || Self::Suspend(ms(fastrand::u64(..4_000))),
             (Store::Redis | Store::Quorum, 0) if !is_data => || Self::DataLoss,
             (Store::Redis | Store::Quorum, 1) => forward,
             (Store::Redis | Store::Quorum, _) => back,
@@ -141,7 +146,7 @@ impl Plan {
 
     /// One to three waves of mishaps. A later wave may strike while the clients recover from an earlier one.
     pub(crate) fn random(store: Store, object: Object) -> Self {
-        let of_the_server = Mishap::of_the_server(store, object);
+        let of_a_machine = Mishap::of_a_machine(store, object);
         let (mut plan, mut not_before) = (VecDeque::new(), Duration::ZERO);
         // A counting semaphore is not crash safe.
         let mut crashes_left = if object == Object::CountingSemaphore {
@@ -153,7 +158,7 @@ impl Plan {
             let (length, max_gap) = one_of([(fastrand::u8(1..7), 3), (fastrand::u8(4..20), 12)]);
             for number in 0..length {
                 let mut mishap = if fastrand::u8(..6) == 0 {
-                    of_the_server()
+                    of_a_machine()
                 } else {
                     Mishap::of_the_network()
                 };

@@ -123,6 +123,8 @@ pub(crate) struct Scenario {
     pub(crate) script: Option<Script>,
     /// The one-way latencies of the clients. The list repeats if it is too short.
     pub(crate) latencies: Vec<Duration>,
+    /// The longest random delay of a request. A long one lets other processes in between the requests of one step.
+    pub(crate) max_jitter_ms: u64,
     /// The time of the hand-off budget, if it is not the default.
     pub(crate) handoff_time: Option<Duration>,
     pub(crate) defect: Option<Defect>,
@@ -140,6 +142,7 @@ impl Scenario {
             callers_per_client: 2,
             script: None,
             latencies: vec![ms(1)],
+            max_jitter_ms: 1,
             handoff_time: None,
             defect: None,
             meddler: None,
@@ -156,12 +159,25 @@ impl Scenario {
         if self.is_distant() { 4 } else { 1 }
     }
 
+    /// Callers that often find the object free, and so meet in the middle of each other's steps instead of in a queue.
+    pub(crate) fn interleaved(store: Store, object: Object) -> Self {
+        Self {
+            clients: 2,
+            callers_per_client: 1,
+            script: Some(|_, _, number| (number < 20).then(Turn::occasional)),
+            latencies: vec![ms(10), ms(1)],
+            max_jitter_ms: 25,
+            ..Self::new(store, object)
+        }
+    }
+
     pub(crate) fn random(store: Store, object: Object) -> Self {
         let max_latency = one_of([1, 1, 3, 8]);
         let mut scenario = Self {
             clients: fastrand::usize(2..=4),
             callers_per_client: fastrand::usize(1..=3),
             latencies: Vec::from_iter((0..4).map(|_| ms(fastrand::u64(1..=max_latency)))),
+            max_jitter_ms: one_of([1, 1, 25]),
             handoff_time: one_of([None, Some(ms(8))]),
             ..Self::new(store, object)
         };

@@ -16,6 +16,7 @@ use super::plan::{Mishap, Plan};
 use super::scenario::{LEASE, NEVER, Scenario, ms, one_of};
 use super::stores::{Servers, Victims};
 use crate::fixture::RECHECK;
+use crate::fixture::SteeredClock;
 
 /// The longest that a call may take after the last fault has ended, although the other callers keep contending.
 ///
@@ -34,6 +35,7 @@ const MIN_ROUNDS: u32 = 4;
 pub(crate) struct Client {
     pub(crate) link: Link,
     pub(crate) keeper: Keeper,
+    clock: SteeredClock,
 }
 
 impl Client {
@@ -127,14 +129,15 @@ impl World {
         let mut clients = self.clients.borrow_mut();
         let alive = clients[place].take().filter(|client| !client.link.is_crashed());
         let client = alive.unwrap_or_else(|| {
-            let mut builder = Keeper::builder().unreachable_after(NEVER);
+            let clock = SteeredClock::running();
+            let mut builder = Keeper::builder().clock(clock.clone()).unreachable_after(NEVER);
             if let Some(time) = self.scenario.handoff_time {
                 builder = builder.handoff_budget(time, 4_000);
             }
             let link = self.network.link();
             link.set_latency(self.scenario.latencies[place % self.scenario.latencies.len()]);
             let keeper = self.servers.keeper(&link, builder);
-            Client { link, keeper }
+            Client { link, keeper, clock }
         });
         clients[place].insert(client).clone()
     }
@@ -163,7 +166,8 @@ impl World {
     /// Lets the plan strike the clients' calls, until the faults are stopped.
     pub(crate) async fn inject_faults(&self) {
         let (faults, (sender, mut mishaps)) = (Arc::clone(&self.faults), mpsc::unbounded_channel());
-        let has_jitter = self.scenario.script.is_none();
+        let max_jitter_ms = self.scenario.max_jitter_ms;
+        let has_jitter = self.scenario.script.is_none() || max_jitter_ms > 1;
         self.network.choose(move |call| {
             let mut faults = faults.lock().unwrap();
             // The first link is the observer's.
@@ -173,7 +177,8 @@ impl World {
             faults.calls += 1;
             let Some(mishap) = faults.plan.strikes(call.at) else {
                 // Without jitter, the same client would win every race.
-                return (has_jitter && fastrand::u8(..4) == 0).then_some(Fault::DelayRequest(ms(1)));
+                return (has_jitter && fastrand::u8(..4) == 0)
+                    .then(|| Fault::DelayRequest(ms(fastrand::u64(1..=max_jitter_ms))));
             };
             (faults.struck, faults.last_struck) = (faults.struck + 1, Some(call.at));
             faults.has_crash |= mishap == Mishap::Call(Fault::Crash);
@@ -202,6 +207,14 @@ impl World {
                 continue;
             };
             self.note(client, format_args!("meets {mishap:?} on node {node}"));
+            if let Mishap::Suspend(length) = mishap {
+                // A late heartbeat may still extend a session whose holders have not looked at their deadlines.
+                if matches!(self.servers, Servers::Redis(..)) {
+                    self.checker.before_suspend(&client.link, length);
+                }
+                client.clock.put_forward(length);
+                continue;
+            }
             match self.servers.suffer(mishap, &client.link, node) {
                 Victims::Nobody => {}
                 Victims::Client => self.checker.excuse(Some(link), self.now()),

@@ -84,6 +84,18 @@ impl Turn {
         turn
     }
 
+    /// A turn that leaves the object free for about half of the time. It mostly ends in a step of several requests.
+    pub(crate) fn occasional() -> Self {
+        let turn = Self::short();
+        Self {
+            pause: ms(fastrand::u64(..100)),
+            reads: fastrand::u8(..5) > 0,
+            work: ms(fastrand::u64(..70)),
+            end: one_of([End::Convert, End::Convert, turn.end]),
+            ..turn
+        }
+    }
+
     fn short() -> Self {
         let soon = || ms(one_of([fastrand::u64(..4), fastrand::u64(..30)]));
         let wait = match fastrand::u8(..20) {
