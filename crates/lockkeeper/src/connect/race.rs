@@ -90,3 +90,50 @@ fn summary(mut errors: Vec<StepError>) -> Option<Cause> {
             (first, _) => first,
         })
 }
+
+#[cfg(all(test, repository))]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+    use crate::error::Refusal;
+
+    /// Races candidates that fail at once or stay silent. Returns each attempt with its time in milliseconds.
+    async fn attempts(errors: &[Option<StepError>]) -> Vec<(usize, u128)> {
+        let race = Race {
+            stagger: Duration::from_millis(200),
+            repeat_after: Duration::from_millis(500),
+            limit: Duration::from_millis(650),
+        };
+        let began = Instant::now();
+        let mut attempts = Vec::new();
+        let attempt = |candidate: usize| {
+            attempts.push((candidate, began.elapsed().as_millis()));
+            match errors[candidate].clone() {
+                Some(error) => ready(Err(error)).boxed(),
+                None => pending().boxed(),
+            }
+        };
+        race.run::<()>(errors.len(), attempt).await.unwrap_err();
+        attempts
+    }
+
+    #[test(paused)]
+    async fn silent_candidates_start_in_turn_and_are_repeated() {
+        assert_eq!(attempts(&[None, None]).await, [(0, 0), (1, 200), (0, 500)]);
+    }
+
+    #[test(paused)]
+    async fn a_failed_candidate_is_retried_only_while_another_is_silent() {
+        let down = || Some(StepError::not_sent("down"));
+        assert_eq!(attempts(&[down(), down()]).await, [(0, 0), (1, 0)]);
+        let expected = [(0, 0), (1, 0), (0, 200), (0, 400), (1, 500), (0, 600)];
+        assert_eq!(attempts(&[down(), None]).await, expected);
+    }
+
+    #[test(paused)]
+    async fn a_lasting_refusal_is_not_retried() {
+        let denied = StepError::none(Cause::Refused(Refusal::Permission, String::new()));
+        assert_eq!(attempts(&[Some(denied), None]).await, [(0, 0), (1, 0), (1, 500)]);
+    }
+}

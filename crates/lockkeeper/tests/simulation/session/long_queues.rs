@@ -1,13 +1,13 @@
 //! Many waiters of one keeper, each with its own entry. Only the first of them polls.
 
 use futures_util::future::{join_all, poll_immediate};
-use lockkeeper::simulation::{CallKind, Flavour, Matcher, SessionOptions};
+use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher, SessionOptions};
 use lockkeeper::{Error, Keeper};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::site::{Process, Site};
-use crate::fixture::{secs, spawn};
+use crate::fixture::{ms, secs, spawn};
 
 async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
     let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
@@ -52,6 +52,25 @@ async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
     waiters.drain(..20).for_each(|waiter| waiter.abort());
     drop(held);
     for result in timeout(secs(40 * 35), join_all(waiters)).await.unwrap() {
+        result.unwrap().unwrap();
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
+async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_event(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let holder = site.process().await;
+    let other = without_events(&site).await;
+    let held = holder.fair_mutex("a").lock().await.unwrap();
+    let waiters = fair_waiters(&other, 10).await;
+    other
+        .link
+        .network()
+        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(..50)))));
+    site.model.end_sessions(&other.link);
+    sleep(secs(60)).await;
+    drop(held);
+    for result in timeout(secs(10 * 35), join_all(waiters)).await.unwrap() {
         result.unwrap().unwrap();
     }
 }

@@ -166,3 +166,20 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     let made = bed.proxy().connections() - connections;
     assert!(made < 5, "it is slow, and well: {made}");
 }
+
+/// Each reply takes longer than the hedge delay, but comes before a new connection is open.
+#[test(timed, multi_thread)]
+async fn a_slow_server_keeps_its_connection() {
+    let bed = Bed::new(Layout::Redisson);
+    let latch = bed.behind_proxy().await.latch("slow");
+    latch.count().await.unwrap();
+    let _slow = bed.proxy().on(Matcher::any()).delay_replies(ms(400));
+    bed.proxy().clear_log();
+    for _ in 0..5 {
+        latch.count().await.unwrap();
+    }
+    let log = bed.proxy().log();
+    let scripts = log.iter().filter(|request| request.command == "EVALSHA");
+    let connections = Vec::from_iter(scripts.map(|request| request.connection));
+    assert_eq!(connections, [connections[0]; 5]);
+}
