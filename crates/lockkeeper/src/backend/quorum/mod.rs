@@ -164,7 +164,8 @@ impl QuorumCall {
     async fn on_all_nodes(&self, step: Step, grace: Duration) -> Result<Vec<Option<Reply>>, StepError> {
         let mut broadcast = Broadcast::new();
         for node in 0..self.quorum.nodes.len() {
-            let (call, step) = (self.clone(), step.clone());
+            let call = self.clone();
+            let step = step.clone();
             broadcast.send(node, async move { Ok(call.on_node(node, step).await?.reply) });
         }
         broadcast.majority(&self.quorum, grace).await
@@ -184,7 +185,8 @@ fn perform(
             quorum,
             lane,
         };
-        let (mut open_for, mut outvotes_leftovers) = (None, false);
+        let mut open_for = None;
+        let mut outvotes_leftovers = false;
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
             Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),

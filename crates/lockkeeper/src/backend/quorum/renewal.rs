@@ -114,7 +114,8 @@ async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indi
         let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
         let acquired = acquire_on_node(&call, node, step, state).await;
         if let Ok(Acquired::Granted { .. }) = acquired {
-            let (name, node) = (&entry.target.name, &call.quorum.nodes[node].name);
+            let name = &entry.target.name;
+            let node = &call.quorum.nodes[node].name;
             tracing::info!(%name, node, "restored a hold on a quorum node");
         }
     }

@@ -69,7 +69,8 @@ pub(super) fn list<'a>(
         let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
         let is_last = cursor == 0 && (at.is_in_queues || pattern.is_everything());
         at.is_in_queues |= cursor == 0;
-        (at.cursor, at.failovers) = (cursor, failovers);
+        at.cursor = cursor;
+        at.failovers = failovers;
         let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
         Ok((names.collect(), (!is_last).then(|| Cursor::at(at))))
     })
@@ -85,12 +86,14 @@ async fn possible_objects(
     includes_foreign: bool,
     until: Instant,
 ) -> Result<Vec<String>, StepError> {
-    let (mut types, mut values) = (pipe(), pipe());
+    let mut types = pipe();
+    let mut values = pipe();
     for key in &keys {
         types.cmd("TYPE").arg(key);
     }
     let types = run_pipeline(connection, &types, until).await?;
-    let (mut kept, mut strings) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut strings = Vec::new();
     for (key, key_type) in keys.into_iter().zip(types) {
         match text(&key_type) {
             Some("string") => {

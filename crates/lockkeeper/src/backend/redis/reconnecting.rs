@@ -148,16 +148,19 @@ impl ReconnectingConnection {
     /// Drops the connection to the old master after a failover, and forgets its errors.
     pub(super) fn reset(&self) {
         let mut state = self.write();
-        (state.connection, state.pause) = (state.open_connection(), None);
+        state.connection = state.open_connection();
+        state.pause = None;
         state.backoff.reset();
         self.last_error.send_replace(None);
     }
 
     /// Starts an attempt unless one is running, or has just succeeded. If the backoff forbids that, returns its end.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, pace: ConnectPace) -> Option<Instant> {
-        let (mut state, now) = (self.write(), Instant::now());
+        let mut state = self.write();
+        let now = Instant::now();
         state.connection = state.open_connection();
-        let (current, running) = (state.connection.clone(), state.attempt.upgrade());
+        let current = state.connection.clone();
+        let running = state.attempt.upgrade();
         let is_replaced = current.as_ref().is_some_and(|current| Some(current.id) != silent);
         if is_replaced || running.as_ref().is_some_and(|began| now - **began < pace.stalled_after) {
             return None;
@@ -167,8 +170,10 @@ impl ReconnectingConnection {
             return due.filter(|_| running.is_none());
         }
         let began = Arc::new(now);
-        (state.attempt, state.pause) = (Arc::downgrade(&began), Some((now, state.backoff.next())));
-        let (this, server) = (Arc::downgrade(self), Arc::clone(&self.server));
+        state.attempt = Arc::downgrade(&began);
+        state.pause = Some((now, state.backoff.next()));
+        let this = Arc::downgrade(self);
+        let server = Arc::clone(&self.server);
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
         spawn(&self.runtime, async move {
             let replies = current.as_ref().map(|silent| silent.replies());
@@ -194,7 +199,8 @@ impl ReconnectingConnection {
         drop(began);
         match &result {
             Ok(connection) => {
-                (state.connection, state.pause) = (Some(Arc::clone(connection)), None);
+                state.connection = Some(Arc::clone(connection));
+                state.pause = None;
                 state.backoff.reset();
             }
             Err(_) => state.pause = state.pause.map(|(_, pause)| (Instant::now(), pause)),
@@ -208,7 +214,9 @@ impl ReconnectingConnection {
         if state.probe.strong_count() > 0 {
             return;
         }
-        let (running, this, connection) = (Arc::new(()), Arc::downgrade(self), Arc::clone(connection));
+        let running = Arc::new(());
+        let this = Arc::downgrade(self);
+        let connection = Arc::clone(connection);
         state.probe = Arc::downgrade(&running);
         spawn(&self.runtime, async move {
             let replies = connection.replies();

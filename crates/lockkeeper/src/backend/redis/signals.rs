@@ -74,7 +74,8 @@ impl Subscriber {
                 self.apply(change);
             }
             let pushes = Arc::new(PushState::default());
-            let (handler, table) = (Arc::clone(&pushes), table.clone());
+            let handler = Arc::clone(&pushes);
+            let table = table.clone();
             let on_push = Box::new(move |push| handler.handle(&push, &table));
             let demotions = self.server.demotions();
             if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await {

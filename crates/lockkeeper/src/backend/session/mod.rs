@@ -320,7 +320,8 @@ impl Engine for SessionEngine {
 
     fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
-            let (batch, may_lag) = (batch.to_vec(), lane == Lane::Background);
+            let batch = batch.to_vec();
+            let may_lag = lane == Lane::Background;
             let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
             (self.within(limit, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
         })

@@ -58,8 +58,10 @@ impl SessionEngine {
         change: NameChange,
         free: usize,
     ) -> SessionFuture<'static, MergedReply> {
-        let (session, (reply, committed)) = (Arc::clone(session), oneshot::channel());
-        let (key, mut queues) = ((change.name.clone(), session.proof().timeout), lock(&self.merge_queues));
+        let session = Arc::clone(session);
+        let (reply, committed) = oneshot::channel();
+        let key = (change.name.clone(), session.proof().timeout);
+        let mut queues = lock(&self.merge_queues);
         let queue = queues.entry(key.clone()).or_insert_with(Grouping::new);
         let pending = PendingChange {
             session,

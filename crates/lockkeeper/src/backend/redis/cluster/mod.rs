@@ -103,7 +103,8 @@ fn not_ready(detail: String) -> StepError {
 
 /// A record lives on the master of its own slot. A process may be connected to any master.
 async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration) -> Result<ProcessList, StepError> {
-    let (shards, until) = (&*shards, Instant::now() + limit);
+    let shards = &*shards;
+    let until = Instant::now() + limit;
     let left = || until.saturating_duration_since(Instant::now());
     let id = match request {
         ProcessRequest::Record(_) => shards.template.process,

@@ -68,7 +68,8 @@ impl Sentinels {
     /// Subscribes, and returns when the connection is lost. Returns `None` if subscribing failed.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
         let disconnected = Arc::new(Notify::new());
-        let (sentinels, on_disconnect) = (Arc::downgrade(self), Arc::clone(&disconnected));
+        let sentinels = Arc::downgrade(self);
+        let on_disconnect = Arc::clone(&disconnected);
         let on_push = move |push: PushInfo| match (push.kind, sentinels.upgrade()) {
             (PushKind::Message, Some(sentinels)) => {
                 if let Some(address) = switched_to(&push.data, &sentinels.group.master) {

@@ -132,7 +132,8 @@ impl Contender {
 
     /// Runs until no entry is left in the session.
     async fn serve(mut self, steps: &mut mpsc::UnboundedReceiver<ContenderStep>) {
-        let (mut backoff, engine) = (Backoff::new(), Arc::clone(&self.engine));
+        let mut backoff = Backoff::new();
+        let engine = Arc::clone(&self.engine);
         let mut session_lost = pin!(engine.session_lost.notified());
         loop {
             let left = self.expires.since(self.engine.now());

@@ -141,7 +141,9 @@ impl EtcdClient {
         if connection.is_retired() {
             return Err(StepError::none(connection.retired().await));
         }
-        let (limit, term, sent) = (self.reply_limit(), connection.term(), Instant::now());
+        let limit = self.reply_limit();
+        let term = connection.term();
+        let sent = Instant::now();
         // Requests that a member forwarded to a lost leader are never answered.
         let leader_changed = async {
             sleep(self.hedge_delay()).await;

@@ -135,7 +135,8 @@ impl MemberConnection {
     }
 
     async fn send<R: Rpc>(&self, request: R, token: AuthToken) -> Result<R::Response, Status> {
-        let (request, path) = (with_metadata(request, token), PathAndQuery::from_static(R::PATH));
+        let request = with_metadata(request, token);
+        let path = PathAndQuery::from_static(R::PATH);
         let mut grpc = self.ready().await?;
         Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
     }

@@ -113,7 +113,8 @@ impl FeedTable {
         }
         let Some(feed) = feed else { return Ok(()) };
         if response.created {
-            let (client, mirror) = (Arc::clone(client), Arc::clone(&feed.mirror));
+            let client = Arc::clone(client);
+            let mirror = Arc::clone(&feed.mirror);
             mirror.begin_loading();
             task::spawn(&Handle::current(), async move {
                 match client.read_keys(&mirror.prefix).await {

@@ -81,7 +81,8 @@ impl EtcdClient {
     }
 
     fn enqueue(&self, write: QueuedWrite) {
-        let (mut grouping, mut size) = (lock(&self.grouping), write.size);
+        let mut grouping = lock(&self.grouping);
+        let mut size = write.size;
         // A group that cannot take this write gains nothing by waiting, so it gets a sender of its own.
         let completes_group = grouping.waiting.iter().rev().any(|other| {
             size += other.size;

@@ -64,7 +64,8 @@ struct RecordWriter {
 
 impl SessionEngine {
     pub(super) fn operate(&self, operation: Operation) -> SessionFuture<'static, Outcome> {
-        let (name, kind) = (operation.target.name.clone(), operation.target.spec.kind);
+        let name = operation.target.name.clone();
+        let kind = operation.target.spec.kind;
         let mut writers = lock(&self.record_writers);
         let writer = writers.entry((name.clone(), kind)).or_insert_with(|| {
             let (sender, operations) = mpsc::unbounded_channel();
@@ -261,7 +262,8 @@ impl RecordWriter {
         snapshot.check_kind(self.kind)?;
         let mut draft = RecordDraft::new(&snapshot, self.waiters.clone(), session.unix_time())?;
         let outcomes = apply(self.kind, &mut draft, &operations)?;
-        let (change, waiters) = (draft.change(), draft.waiters);
+        let change = draft.change();
+        let waiters = draft.waiters;
         if let Some(change) = change {
             self.has_written = true;
             self.entries

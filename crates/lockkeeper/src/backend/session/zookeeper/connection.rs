@@ -166,7 +166,8 @@ impl ZooKeeperConnection {
         terms: MemberTerms,
         sent: Moment,
     ) -> Result<Self, StepError> {
-        let (closed, mut state) = (ClosedFlag::default(), client.state_watcher());
+        let closed = ClosedFlag::default();
+        let mut state = client.state_watcher();
         let closing = Arc::clone(&closed);
         task::spawn(&Handle::current(), async move {
             // The driver logs every path, and paths contain owner ids. Without a subscriber this must be left alone,
@@ -243,7 +244,8 @@ impl ZooKeeperConnection {
                 never = self.follow_progress(&client) => match never {},
             }
         });
-        let (limit, mut since) = (self.terms.silence_limit, Instant::now());
+        let limit = self.terms.silence_limit;
+        let mut since = Instant::now();
         let result = loop {
             match timeout_at(since + limit, &mut requests).await {
                 Ok(result) => {

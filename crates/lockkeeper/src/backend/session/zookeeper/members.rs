@@ -69,7 +69,8 @@ impl ZooKeeperEnsemble {
         session_timeout: Duration,
         resumed: Option<&SessionIdentity>,
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
-        let (options, old_timeout) = (&self.config.options, resumed.map(|session| session.proof.timeout));
+        let options = &self.config.options;
+        let old_timeout = resumed.map(|session| session.proof.timeout);
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
         // Servers that have answered before may just have become slow.
         let limit = if lock(&self.previous).is_some() {
@@ -93,7 +94,8 @@ impl ZooKeeperEnsemble {
         if let Some(session) = resumed {
             connector = connector.with_session(session.info.clone());
         }
-        let (address, sent) = (&member.to_string(), Moment::of(&*self.clock));
+        let address = &member.to_string();
+        let sent = Moment::of(&*self.clock);
         let starting = async {
             match &options.tls {
                 Some(tls) => connection::start_encrypted(connector, wanted, member.open(Some(tls)).await?).await,
