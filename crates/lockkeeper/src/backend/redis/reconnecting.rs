@@ -1,10 +1,10 @@
 //! A shared connection that is opened on demand and replaced when it fails.
 
 use std::ops::Deref;
-use std::pin::pin;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ use super::connection::Connection;
 use super::server::Server;
 use crate::base::limits::{Backoff, NO_REPLY_AFTER};
 use crate::base::task::spawn;
+use crate::connect::Race;
 use crate::engine::{Cause, StepError};
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
@@ -176,17 +177,7 @@ impl ReconnectingConnection {
         let server = Arc::clone(&self.server);
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
         spawn(&self.runtime, async move {
-            let replies = current.as_ref().map(|silent| silent.replies());
-            let opened = Connection::open(&server).await.map(Arc::new);
-            let server = server.config.server();
-            let result = match current {
-                // A slow server keeps its connection.
-                Some(slow) if Some(slow.replies()) != replies && !slow.is_closed() => Ok(slow),
-                Some(_) if opened.is_ok() => {
-                    opened.inspect(|_| tracing::debug!(%server, "a silent connection is replaced"))
-                }
-                _ => opened.inspect_err(|error| tracing::debug!(%server, ?error, "no connection")),
-            };
+            let result = connect_beside(current, &server).await;
             if let Some(this) = this.upgrade() {
                 this.finish_attempt(began, result);
             }
@@ -219,19 +210,33 @@ impl ReconnectingConnection {
         let connection = Arc::clone(connection);
         state.probe = Arc::downgrade(&running);
         spawn(&self.runtime, async move {
+            let _running = running;
             let replies = connection.replies();
-            let mut ping = pin!(connection.ping());
-            if timeout(NO_REPLY_AFTER, &mut ping).await.is_ok() || connection.replies() != replies {
-                return;
-            }
-            // If the backoff allows no attempt now, the next unanswered request starts one.
-            if let Some(this) = this.upgrade() {
+            drop(timeout(NO_REPLY_AFTER, connection.ping()).await);
+            if let Some(this) = this.upgrade().filter(|_| connection.replies() == replies) {
+                // If the backoff allows no attempt now, the next unanswered request starts one.
                 this.start_connecting(Some(connection.id), ConnectPace::unhurried(Instant::now()));
             }
-            drop(running);
-            // A late reply still counts for the connection.
-            drop(timeout(connection.server.config.options.connect_limit, ping).await);
         });
+    }
+}
+
+/// Returns a new connection, or the `silent` one if that replies first. So a slow server keeps its connection.
+async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -> ConnectResult {
+    let replies = silent.as_ref().map(|silent| silent.replies());
+    let attempt = |candidate| match &silent {
+        // The reply to an abandoned request is not counted, so this needs a request of its own.
+        Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
+        _ => Connection::open(server).map(|opened| Ok(opened.map(Arc::new))).boxed(),
+    };
+    let race = Race::staggered(Duration::ZERO).run(1 + usize::from(silent.is_some()), attempt);
+    let result = race.await.expect("the last candidate always has a result");
+    let server = server.config.server();
+    match silent {
+        // The reply to the ping may still be queued behind others.
+        Some(slow) if Some(slow.replies()) != replies => Ok(slow),
+        Some(_) if result.is_ok() => result.inspect(|_| tracing::debug!(%server, "a silent connection is replaced")),
+        _ => result.inspect_err(|error| tracing::debug!(%server, ?error, "no connection")),
     }
 }
 

@@ -9,7 +9,7 @@ use lockkeeper_testkit::{RedisServer, Relay};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fixture::{SessionStore, Site, spawn};
 
@@ -66,7 +66,8 @@ async fn holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -
     }
     // The session closes meanwhile, so the last call must open one on the slow server.
     sleep(Duration::from_secs(15)).await;
-    drop(keeper.mutex("third").lock().await.unwrap());
+    let third = timeout(Duration::from_secs(120), keeper.mutex("third").lock()).await;
+    drop(third.unwrap().unwrap());
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
