@@ -50,11 +50,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-#[cfg(all(repository, feature = "__simulation"))]
-pub(crate) use self::config::PING_INTERVAL;
 pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
 use self::connection::sharding::Sharding;
@@ -75,9 +73,6 @@ use crate::engine::{
 };
 use crate::error::{Error, Refusal};
 
-/// The routes of the probe for `replicas=`. Each process waits for it once, so it is much shorter than a whole probe.
-const ROUTES_FOR_REPLICAS: usize = 128;
-
 /// Keeps the state on one Redis or Valkey server.
 ///
 /// A connection is driven by the runtime that opened it, and stalls or closes with that runtime. So each runtime that
@@ -97,11 +92,7 @@ pub(crate) struct RedisEngine {
 impl RedisEngine {
     /// Creates an engine that connects on first use. Its background work runs on `keeper`.
     pub(crate) fn new(config: RedisConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Arc<Self> {
-        Self::on(Server::new(config, clock), keeper)
-    }
-
-    fn on(server: Server, keeper: Handle) -> Arc<Self> {
-        let server = Arc::new(server);
+        let server = Arc::new(Server::new(config, clock));
         let engine = Arc::new(Self {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
@@ -196,7 +187,7 @@ impl RedisEngine {
         let sharding = self.on_keeper(async move {
             let until = Instant::now() + limit;
             let connection = background.connection(until).await?;
-            Ok(timeout_at(until, connection.probe(ROUTES_FOR_REPLICAS)).await)
+            Ok(timeout_at(until, connection.probe()).await)
         });
         let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), limit));
         if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {
@@ -353,10 +344,6 @@ impl Engine for RedisEngine {
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
         self.server.failovers()
-    }
-
-    fn disconnections(&self) -> Option<&Notify> {
-        Some(&self.server.disconnections)
     }
 
     fn round_trips(&self) -> u64 {

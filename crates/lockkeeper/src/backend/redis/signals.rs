@@ -14,12 +14,12 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::config::PING_INTERVAL;
 use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
 use crate::base::limits::Backoff;
+use crate::base::limits::PING_INTERVAL;
 use crate::base::task::spawn;
 use crate::engine::{Channel, SignalChange, SignalTable};
 
@@ -74,7 +74,8 @@ impl Subscriber {
                 self.apply(change);
             }
             let pushes = Arc::new(PushState::default());
-            let (handler, table) = (Arc::clone(&pushes), table.clone());
+            let handler = Arc::clone(&pushes);
+            let table = table.clone();
             let on_push = Box::new(move |push| handler.handle(&push, &table));
             let demotions = self.server.demotions();
             if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await {

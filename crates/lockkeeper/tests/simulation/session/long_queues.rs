@@ -1,13 +1,13 @@
-//! Many waiters of one keeper, each with its own entry. Only the first of them poll often.
+//! Many waiters of one keeper, each with its own entry. Only the first of them polls.
 
 use futures_util::future::{join_all, poll_immediate};
-use lockkeeper::simulation::{CallKind, Flavour, Matcher, SessionOptions};
+use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher, SessionOptions};
 use lockkeeper::{Error, Keeper};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::site::{Process, Site};
-use crate::fixture::{secs, spawn};
+use crate::fixture::{ms, secs, spawn};
 
 async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
     let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
@@ -57,6 +57,25 @@ async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
 }
 
 #[test(paused, model = Flavour::ALL)]
+async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_event(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let holder = site.process().await;
+    let other = without_events(&site).await;
+    let held = holder.fair_mutex("a").lock().await.unwrap();
+    let waiters = fair_waiters(&other, 10).await;
+    other
+        .link
+        .network()
+        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(..50)))));
+    site.model.end_sessions(&other.link);
+    sleep(secs(60)).await;
+    drop(held);
+    for result in timeout(secs(10 * 35), join_all(waiters)).await.unwrap() {
+        result.unwrap().unwrap();
+    }
+}
+
+#[test(paused, model = Flavour::ALL)]
 async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
     let site = Site::on(flavour);
     let (holder, other) = (site.process().await, site.process().await);
@@ -90,6 +109,6 @@ async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavou
     let _waiter = fair_waiters(&other, 1).await;
     let reads = || other.link.count(&Matcher::kind(CallKind::Read).named("a"));
     let before = reads();
-    sleep(secs(340)).await;
+    sleep(secs(34)).await;
     assert_eq!(reads() - before, 1);
 }

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
@@ -104,7 +103,8 @@ fn not_ready(detail: String) -> StepError {
 
 /// A record lives on the master of its own slot. A process may be connected to any master.
 async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration) -> Result<ProcessList, StepError> {
-    let (shards, until) = (&*shards, Instant::now() + limit);
+    let shards = &*shards;
+    let until = Instant::now() + limit;
     let left = || until.saturating_duration_since(Instant::now());
     let id = match request {
         ProcessRequest::Record(_) => shards.template.process,
@@ -188,10 +188,6 @@ impl Engine for ClusterEngine {
 
     fn shard_of(&self, name: &Name) -> u64 {
         self.shards.master_id(slot_of(name.stored()))
-    }
-
-    fn disconnections(&self) -> Option<&Notify> {
-        Some(&self.shards.disconnections)
     }
 
     fn round_trips(&self) -> u64 {

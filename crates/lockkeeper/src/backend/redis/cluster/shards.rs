@@ -16,24 +16,18 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::map::{Redirect, SlotMap, host_of};
 use super::not_ready;
 use crate::backend::redis::reply::HostAndPort;
-use crate::backend::redis::server::Server;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
+use crate::base::limits::MIN_POLL_PAUSE;
 use crate::base::task;
 use crate::engine::{Cause, Engine, StepError};
 use crate::error::Refusal;
 
-/// The shortest pause between two refreshes of the slot map, however many requests fail.
-const MIN_REFRESH_PAUSE: Duration = Duration::from_millis(100);
-
 /// How long the slot map is polled after a failure, since a failover takes time.
 const MAP_POLL_DURATION: Duration = Duration::from_secs(10);
 
-/// The pause between two of these polls.
+/// The pause between two of these polls, and between two checks whether the engine was dropped.
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often the idle refresh task checks whether the engine was dropped.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one node may take to return the slot map.
 pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,7 +37,6 @@ pub(super) struct Shards {
     pub(super) template: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) keeper: Handle,
-    pub(super) disconnections: Arc<Notify>,
     seeds: Vec<HostAndPort>,
     /// Whether the cluster has sharded pub/sub. It is set before the first slot map.
     is_sharded: OnceLock<bool>,
@@ -85,7 +78,6 @@ impl Shards {
             template: seeds[0].clone(),
             clock: Arc::clone(clock),
             keeper: keeper.clone(),
-            disconnections: Arc::default(),
             seeds: addresses.map(|(host, port)| (host.to_owned(), port)).collect(),
             is_sharded: OnceLock::new(),
             table: RwLock::new(table),
@@ -190,9 +182,7 @@ impl Shards {
         let mut config = self.template.at(host, *port);
         config.sharded = self.is_sharded.get() == Some(&true);
         config.asking = matches!(route, SlotRoute::Importing(_));
-        let mut server = Server::new(config, Arc::clone(&self.clock));
-        server.disconnections = Arc::clone(&self.disconnections);
-        RedisEngine::on(server, self.keeper.clone())
+        RedisEngine::new(config, Arc::clone(&self.clock), self.keeper.clone())
     }
 
     /// The engine to which a `MOVED` or `ASK` error redirects. Errors that suggest a stale map trigger a refresh.
@@ -284,13 +274,13 @@ async fn refresh_on_demand(shards: Weak<Shards>) {
         let wanted = shards.refresh_wanted.notified();
         if Instant::now() < poll_until {
             let _ = timeout(MAP_POLL_INTERVAL, wanted).await;
-        } else if timeout(IDLE_CHECK_INTERVAL, wanted).await.is_ok() {
+        } else if timeout(MAP_POLL_INTERVAL, wanted).await.is_ok() {
             poll_until = Instant::now() + MAP_POLL_DURATION;
         } else {
             continue;
         }
         shards.refresh().await;
         drop(shards);
-        sleep(MIN_REFRESH_PAUSE).await;
+        sleep(MIN_POLL_PAUSE).await;
     }
 }

@@ -1,18 +1,17 @@
 //! Opens a connection, checks the server's version and role, and reads its clock.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
-use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::{Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
-use crate::backend::redis::refusal::{not_connected, plain_text_port, server_refused};
+use crate::backend::redis::refusal::{not_connected, server_refused};
 use crate::backend::redis::reply::{is_master, text, time_reply};
 use crate::backend::redis::server::ServerOffset;
 use crate::base::lease::DEFAULT_LEASE;
@@ -24,19 +23,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 impl Connection {
     /// Gets the credentials and connects, each within the connect limit. The current runtime will drive the connection.
     pub(crate) fn open(server: &Arc<Server>) -> ReplyFuture<'_, Self> {
-        // Only a connection that was open can tell of a restart.
-        let disconnections = Arc::new(OnceLock::<Arc<Notify>>::new());
-        let once_open = Arc::clone(&disconnections);
-        let on_push = move |push: PushInfo| {
-            if let Some(disconnections) = once_open.get().filter(|_| push.kind == PushKind::Disconnection) {
-                disconnections.notify_one();
-            }
-        };
-        Box::pin(async move {
-            let connection = Self::open_with_pushes(server, Box::new(on_push)).await?;
-            disconnections.get_or_init(|| Arc::clone(&server.disconnections));
-            Ok(connection)
-        })
+        Self::open_with_pushes(server, Box::new(drop))
     }
 
     /// Like [`open`](Self::open), but `on_push` gets the push messages and the end of the connection.
@@ -47,12 +34,16 @@ impl Connection {
             tokio::select! {
                 biased;
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
-                error = plain_text_port(&endpoint.config, limit / 2) => Err(error),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }
         };
-        let timed_out =
-            move |_| StepError::not_sent(format!("{}: {}", server.config.server(), no_reply("connection", limit)));
+        // A port without TLS may take the handshake for an incomplete command, and never reply.
+        let tls = server.config.options.tls.as_ref();
+        let hint = tls.map_or_else(String::new, |tls| {
+            format!(" (if this port has no TLS, {})", tls.plain_text_advice())
+        });
+        let silence = no_reply("connection", limit);
+        let timed_out = move |_| StepError::not_sent(format!("{}: {silence}{hint}", server.config.server()));
         Box::pin(async move {
             let config = server.config.with_current_credentials().await?;
             let started = Instant::now();

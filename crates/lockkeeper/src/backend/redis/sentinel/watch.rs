@@ -8,9 +8,9 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
-use crate::backend::redis::config::PING_INTERVAL;
 use crate::backend::redis::reply::text;
 use crate::base::limits::Backoff;
+use crate::base::limits::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task::spawn;
 
@@ -68,7 +68,8 @@ impl Sentinels {
     /// Subscribes, and returns when the connection is lost. Returns `None` if subscribing failed.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
         let disconnected = Arc::new(Notify::new());
-        let (sentinels, on_disconnect) = (Arc::downgrade(self), Arc::clone(&disconnected));
+        let sentinels = Arc::downgrade(self);
+        let on_disconnect = Arc::clone(&disconnected);
         let on_push = move |push: PushInfo| match (push.kind, sentinels.upgrade()) {
             (PushKind::Message, Some(sentinels)) => {
                 if let Some(address) = switched_to(&push.data, &sentinels.group.master) {

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
-use crate::base::limits::{MAX_REQUEST_LIMIT, NO_REPLY_AFTER};
+use crate::base::limits::{MAX_REQUEST_LIMIT, hedge_delay};
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
@@ -80,7 +80,7 @@ impl PrimarySearch {
             return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
         }
         let search = HostSearch {
-            stagger: NO_REPLY_AFTER.min(repeat_after / 4),
+            stagger: hedge_delay(repeat_after),
             repeat_after,
             ..search
         };

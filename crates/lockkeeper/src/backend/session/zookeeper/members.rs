@@ -15,8 +15,7 @@ use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::SessionConfig;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
-use crate::base::limits::NO_REPLY_AFTER;
-use crate::base::limits::ReplyPace;
+use crate::base::limits::{ReplyPace, hedge_delay};
 use crate::base::lock;
 use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
@@ -70,7 +69,8 @@ impl ZooKeeperEnsemble {
         session_timeout: Duration,
         resumed: Option<&SessionIdentity>,
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
-        let (options, old_timeout) = (&self.config.options, resumed.map(|session| session.proof.timeout));
+        let options = &self.config.options;
+        let old_timeout = resumed.map(|session| session.proof.timeout);
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
         // Servers that have answered before may just have become slow.
         let limit = if lock(&self.previous).is_some() {
@@ -94,7 +94,8 @@ impl ZooKeeperEnsemble {
         if let Some(session) = resumed {
             connector = connector.with_session(session.info.clone());
         }
-        let (address, sent) = (&member.to_string(), Moment::of(&*self.clock));
+        let address = &member.to_string();
+        let sent = Moment::of(&*self.clock);
         let starting = async {
             match &options.tls {
                 Some(tls) => connection::start_encrypted(connector, wanted, member.open(Some(tls)).await?).await,
@@ -163,7 +164,7 @@ impl ZooKeeperEnsemble {
         let previous = lock(&self.previous).clone();
         let search = HostSearch {
             previous: previous.as_ref(),
-            stagger: NO_REPLY_AFTER.min(limit / 4),
+            stagger: hedge_delay(limit),
             // Each probe has its own limit, so that the error names the silent members.
             limit: limit.saturating_mul(2),
             ..HostSearch::of(&self.config.members)
