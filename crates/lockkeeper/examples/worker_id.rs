@@ -2,6 +2,8 @@
 //!
 //! Run `cargo run --example worker_id`. Set `REDIS_URL` to use a server.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -93,17 +93,17 @@
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 #![cfg_attr(all(feature = "redis", not(feature = "doctor")), allow(dead_code))]
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 #[macro_use]
 extern crate lockkeeper_testkit;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 extern crate lockkeeper_testkit_core as core;
 
 pub mod guide;
 pub mod postgres;
 #[cfg(feature = "redis")]
 pub mod redis;
-#[cfg(all(repository, feature = "__simulation"))]
+#[cfg(feature = "__simulation")]
 #[doc(hidden)]
 pub mod simulation;
 
@@ -134,8 +134,5 @@ pub use object::*;
 pub use service::hold::{HoldState, Unlocked};
 pub use service::waiting::Polling;
 
-// The unit tests need the test kit, which is not published. Outside the repository there are none.
-#[cfg(all(test, repository))]
+#[cfg(test)]
 use lockkeeper_testkit::lanes::main;
-#[cfg(all(test, not(repository)))]
-fn main() {}

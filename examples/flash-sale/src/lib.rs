@@ -28,3 +28,8 @@ mod meters;
 mod problem;
 mod run;
 mod waiting_room;
+
+/// Runs the code in the repository's README as doctests. The library's package cannot include that file.
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+struct Readme;

@@ -12,7 +12,7 @@ pub(crate) mod redis;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 pub(crate) mod session;
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 
 use futures_util::future::BoxFuture;

@@ -119,7 +119,7 @@ impl Clock for SystemClock {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -155,7 +155,7 @@ pub(crate) fn whole_milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use lockkeeper_testkit::assert_invalid;

@@ -178,7 +178,7 @@ impl Backoff {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

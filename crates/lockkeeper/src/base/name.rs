@@ -213,7 +213,7 @@ impl fmt::Debug for Name {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use lockkeeper_testkit::assert_invalid;

@@ -53,7 +53,7 @@ impl Owner {
     }
 
     /// The reader's id that corresponds to this writer's id.
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(crate) fn reading(&self) -> Self {
         Self(self.0.strip_suffix(WRITER_SUFFIX).unwrap_or(&self.0).into())
     }
@@ -141,7 +141,7 @@ struct ProcessIdentity {
 }
 
 impl OwnerSource {
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(crate) fn new() -> Self {
         Self::of(ProcessId::random())
     }
@@ -220,7 +220,7 @@ fn uuid_version_4(mut bytes: [u8; 16]) -> String {
     text
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -110,7 +110,7 @@ fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::Pattern;
 

@@ -2,10 +2,12 @@
 //!
 //! The simulation can seed them for one thread, so that a run repeats exactly. Other builds have no way to do that.
 
-#[cfg(not(all(repository, feature = "__simulation")))]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+#[cfg(not(feature = "__simulation"))]
 use std::hash::RandomState as HashKeys;
 
-#[cfg(all(repository, feature = "__simulation"))]
+#[cfg(feature = "__simulation")]
 use self::seeded::HashKeys;
 
 /// A hash map whose order follows the seed of a simulation.
@@ -15,9 +17,9 @@ pub(crate) type HashMap<K, V> = std::collections::HashMap<K, V, HashKeys>;
 pub(crate) type HashSet<T> = std::collections::HashSet<T, HashKeys>;
 
 /// Random bytes from the operating system. A generator in memory would repeat in a cloned virtual machine.
-pub(super) fn bytes<const N: usize>() -> [u8; N] {
+pub(crate) fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    #[cfg(all(repository, feature = "__simulation"))]
+    #[cfg(feature = "__simulation")]
     if seeded::is_seeded() {
         fastrand::fill(&mut bytes);
         return bytes;
@@ -27,7 +29,7 @@ pub(super) fn bytes<const N: usize>() -> [u8; N] {
     bytes
 }
 
-#[cfg(all(repository, feature = "__simulation"))]
+#[cfg(feature = "__simulation")]
 pub(crate) mod seeded {
     use std::cell::Cell;
     use std::hash::{BuildHasher, DefaultHasher, Hasher};
@@ -93,7 +95,7 @@ pub(crate) mod seeded {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::seeded::{seed, start_time};
     use super::*;

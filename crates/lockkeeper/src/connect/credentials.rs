@@ -1,6 +1,5 @@
 //! Credentials that change, and the thread that runs the user's function for them.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io, thread};
@@ -10,6 +9,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 

@@ -11,7 +11,7 @@ mod options;
 mod race;
 mod search;
 mod spelling;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 mod tls;
 pub(crate) mod url;
@@ -86,7 +86,7 @@ pub(crate) fn authority(host: &str, port: u16) -> String {
 
 /// Returns the current addresses of a host, in the system's order of preference.
 async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     if let Some(addresses) = tests::addresses_of(host) {
         return Ok(addresses);
     }

@@ -91,7 +91,7 @@ fn summary(mut errors: Vec<StepError>) -> Option<Cause> {
         })
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
 

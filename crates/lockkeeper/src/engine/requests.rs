@@ -194,7 +194,7 @@ impl RenewalRecord {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -193,7 +193,7 @@ impl Topic {
 
 /// What an engine tells a waiter that has an entry in its queue. It only saves a request, so it may be lost.
 #[derive(Clone, Debug)]
-#[cfg_attr(all(test, repository), derive(PartialEq))]
+#[cfg_attr(test, derive(PartialEq))]
 pub(crate) enum Notice {
     /// The lock was handed off to this owner.
     Granted(Owner, RemoteGrant),

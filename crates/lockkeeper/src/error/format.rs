@@ -60,7 +60,7 @@ pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use std::time::Duration;
 

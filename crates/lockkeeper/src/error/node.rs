@@ -107,7 +107,7 @@ pub(super) fn is_quorum_unreachable(nodes: &[(String, NodeOutcome)], needed: usi
     nodes.iter().filter(|(_, outcome)| !outcome.is_silent()).count() < needed
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

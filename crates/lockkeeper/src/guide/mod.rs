@@ -22,15 +22,10 @@ chapters! {
     switching moving security observing
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 
 /// Runs the code in the crate's README as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct CrateReadme;
-
-/// Runs the code in the repository's README as doctests.
-#[cfg(all(doctest, repository))]
-#[doc = include_str!("../../../../README.md")]
-struct Readme;

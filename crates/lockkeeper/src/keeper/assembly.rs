@@ -69,7 +69,7 @@ fn keeper_thread() -> Result<Executor, Error> {
     })
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use lockkeeper_testkit::{RedisCluster, RedisServer};
 

@@ -14,7 +14,7 @@ mod redis;
 mod scan;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod session;
-#[cfg(all(repository, feature = "__simulation"))]
+#[cfg(feature = "__simulation")]
 mod simulated;
 mod stats;
 mod url;

@@ -102,7 +102,7 @@ impl fmt::Debug for StoreUrl {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -366,7 +366,7 @@ fn may_find_own_grant(error: &StepError) -> bool {
     error.is_transient() && error.effect == Effect::Possible && !matches!(error.cause, Cause::Refused(..))
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::backend::embedded::EmbeddedEngine;

@@ -337,7 +337,7 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::backend::embedded::EmbeddedEngine;

@@ -120,7 +120,7 @@ pub(super) fn confirmation<'a>(core: &'a Core, target: &'a Target, channel: &'a 
     })
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

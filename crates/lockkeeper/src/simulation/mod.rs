@@ -8,7 +8,7 @@
     reason = "a fault is in force whether its rule is kept or not"
 )]
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod bursts;
 mod network;
 mod redis;

@@ -1,5 +1,7 @@
 //! The library's integration tests, in one binary. `tests/README.md` says how they are sorted.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
 #[macro_use]
 extern crate lockkeeper_testkit;
 extern crate lockkeeper_testkit_core as core;

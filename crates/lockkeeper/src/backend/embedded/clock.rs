@@ -68,7 +68,7 @@ fn now_from_a_new_thread(handle: &Handle) -> Instant {
         .unwrap_or_else(|| Instant::from_std(std::time::Instant::now()))
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use std::cell::RefCell;

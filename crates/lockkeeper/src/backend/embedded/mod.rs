@@ -8,7 +8,7 @@ mod clock;
 mod inspect;
 mod timeline;
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 pub(crate) mod tests;
 
 use std::fmt;
@@ -60,9 +60,10 @@ impl EmbeddedEngine {
     }
 
     /// An empty engine on a clock of the caller's.
+    #[allow(clippy::disallowed_methods, reason = "tokens must rise across restarts")]
     pub(crate) fn on(clock: Arc<dyn Clock>) -> Self {
         let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        #[cfg(all(repository, feature = "__simulation"))]
+        #[cfg(feature = "__simulation")]
         let epoch = crate::base::random::seeded::start_time().unwrap_or(epoch);
         // Whole milliseconds, so that rounding never lengthens a cooldown in virtual time.
         Self::on_since(clock, u64::try_from(epoch.as_millis() * 1_000).unwrap_or(0))
@@ -92,7 +93,7 @@ impl EmbeddedEngine {
     }
 
     /// Subscribes to a channel by its name.
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(crate) fn listen(&self, channel: &str) -> Subscription {
         self.signals.subscribe(channel)
     }

@@ -62,7 +62,7 @@ impl ContentionBackoff {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

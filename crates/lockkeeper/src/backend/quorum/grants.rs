@@ -61,7 +61,7 @@ impl NodeGrants {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use self::backoff::ContentionBackoff;
 use self::broadcast::Broadcast;
-#[cfg(all(repository, feature = "__simulation"))]
+#[cfg(feature = "__simulation")]
 pub(crate) use self::node::NodeEngine;
 pub(crate) use self::node::QuorumNode;
 use self::owner_state::OwnerStates;

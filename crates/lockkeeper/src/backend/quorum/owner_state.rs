@@ -218,7 +218,7 @@ impl OwnerStates {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::clock::Moment;

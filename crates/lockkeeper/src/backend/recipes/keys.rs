@@ -224,7 +224,7 @@ pub(crate) fn name_of(key: &str) -> Option<&str> {
     check_unreserved(key).is_ok().then_some(key)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use lockkeeper_testkit::assert_invalid;
 

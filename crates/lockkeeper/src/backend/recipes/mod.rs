@@ -18,7 +18,7 @@ pub(crate) mod mutex;
 mod number;
 pub(crate) mod plain_mutex;
 mod rwlock;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 pub(crate) mod samples;
 #[cfg(feature = "redis")]
 pub(crate) mod script;

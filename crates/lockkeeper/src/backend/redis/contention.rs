@@ -53,7 +53,7 @@ impl Contention {
         now < self.of_any_name.get() && now < self.of(name).get()
     }
 
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(super) fn forget(&self) {
         let entries = self.of_names.iter().chain([&self.of_all_acquires]);
         entries.for_each(|until| until.set(Moment::ZERO));

@@ -221,7 +221,7 @@ impl Deref for StepConnection<'_> {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::clock::Moment;

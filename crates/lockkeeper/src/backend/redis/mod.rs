@@ -38,9 +38,9 @@ mod steps;
 mod uncontended;
 pub(crate) mod uptime;
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod script_tests;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 
 use std::fmt;
@@ -113,7 +113,7 @@ impl RedisEngine {
     }
 
     /// Creates an engine and connects.
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(crate) async fn connect(
         config: RedisConfig,
         clock: Arc<dyn Clock>,
@@ -125,7 +125,7 @@ impl RedisEngine {
     }
 
     /// Makes the next step try the cheap requests, whatever the earlier ones have met.
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(crate) fn forget_contention(&self) {
         self.server.contention.forget();
     }

@@ -206,7 +206,7 @@ fn tls_cause(config: &RedisConfig, error: &RedisError) -> Option<Cause> {
         .cause(&config.server(), shared.downcast_ref()?)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -150,7 +150,7 @@ fn microseconds(at: Moment) -> i64 {
     i64::try_from(at.as_nanos() / 1000).unwrap_or(i64::MAX)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

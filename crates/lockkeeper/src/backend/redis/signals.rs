@@ -4,7 +4,6 @@
 //! differences in one pipeline. Only this task marks a channel as live. The driver's task delivers messages directly
 //! to their channel. The connection carries nothing but subscriptions and pings.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -20,6 +19,7 @@ use super::server::Server;
 use crate::backend::recipes::message::Message;
 use crate::base::limits::Backoff;
 use crate::base::limits::PING_INTERVAL;
+use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
 use crate::engine::{Channel, SignalChange, SignalTable};
 
@@ -35,10 +35,10 @@ pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
         server: Arc::clone(server),
         changes,
         backoff: Backoff::new(),
-        wanted: HashMap::new(),
-        dirty: HashSet::new(),
-        subscribed: HashSet::new(),
-        refused: HashMap::new(),
+        wanted: HashMap::default(),
+        dirty: HashSet::default(),
+        subscribed: HashSet::default(),
+        refused: HashMap::default(),
         has_warned: false,
     };
     spawn(keeper, subscriber.run(Arc::downgrade(&table)));

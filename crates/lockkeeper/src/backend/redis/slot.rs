@@ -66,7 +66,7 @@ pub(super) fn slot_of_step(step: &Step) -> u16 {
     slot_of(name.stored())
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::backend::recipes::keys::CLOCK_KEY;

@@ -73,7 +73,7 @@ fn parse(info: &Value, now: Moment) -> Option<ServerRun> {
     })
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -70,7 +70,7 @@ impl<C> Grouping<C> {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

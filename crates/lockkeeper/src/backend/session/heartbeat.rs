@@ -103,7 +103,7 @@ fn why_lost(proof: &SessionProof, now: Moment) -> String {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::lease::DEFAULT_LEASE;

@@ -29,7 +29,7 @@ mod semaphore;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 mod sweep;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 mod timeouts;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]

@@ -32,7 +32,7 @@ fn is_forbidden(character: char) -> bool {
     character.is_control() || matches!(character, '/' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -11,7 +11,7 @@ use crate::engine::{Cause, Holder, ObjectSpec, READER, StepError, all_specs};
 pub(crate) const SHORT_QUEUE: usize = 16;
 
 /// An inspection on etcd reports the time left for this many entries, because each lease costs a request.
-#[cfg(any(feature = "etcd", all(repository, feature = "__simulation")))]
+#[cfg(any(feature = "etcd", feature = "__simulation"))]
 pub(crate) const MAX_TIMED_ENTRIES: usize = 16;
 
 /// The state of one name: a queue of entries that belong to sessions, and a record that belongs to none.
@@ -261,7 +261,7 @@ pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), o
     kept
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

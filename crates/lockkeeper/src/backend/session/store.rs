@@ -80,6 +80,7 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 }
 
 /// The time by this client's wall clock.
+#[allow(clippy::disallowed_methods, reason = "etcd reports no time")]
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

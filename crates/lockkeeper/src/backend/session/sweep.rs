@@ -166,7 +166,7 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
     Ok(session.delete_empty_parents(name).await? || has_removed)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use std::sync::Arc;
 

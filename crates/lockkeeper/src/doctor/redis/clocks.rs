@@ -83,7 +83,7 @@ fn describe(micros: i64, positive: &str, negative: &str) -> String {
     format!("{}.{:03} s {direction}", millis / 1000, millis % 1000)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

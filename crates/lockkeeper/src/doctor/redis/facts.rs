@@ -217,6 +217,7 @@ async fn replica_clocks(master: &AdminConnection) -> Vec<(String, i64)> {
     offsets
 }
 
+#[allow(clippy::disallowed_methods, reason = "the offset is only reported")]
 async fn sample_clock(connection: &AdminConnection) -> Result<Vec<ClockSample>, Error> {
     let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
     let began = Instant::now();

@@ -4,7 +4,7 @@ use super::facts::ServerFacts;
 use crate::backend::redis::isolation::stops_when_isolated;
 use crate::doctor::report::Guarantee;
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 pub(super) const IDS: [&str; 9] = [
     MEMORY_ONLY.id,
     SYNCED_PERIODICALLY.id,

@@ -20,7 +20,7 @@ mod server;
 mod tokens;
 mod versions;
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 
 use futures_util::future::{BoxFuture, join_all};

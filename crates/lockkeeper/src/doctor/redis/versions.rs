@@ -36,7 +36,7 @@ pub(super) fn report_too_old(error: &str, out: &mut Findings) {
         .remedy("Run Redis 6.2, Valkey 7.2, or later.");
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

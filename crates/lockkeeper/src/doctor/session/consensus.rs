@@ -201,7 +201,7 @@ fn report_unavailable(error: &str, out: &mut Findings) {
         .remedy("Start the member if it is down. If it runs, check the network and the cause above.");
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -59,7 +59,7 @@ fn check_version(version: &str, out: &mut Findings) {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

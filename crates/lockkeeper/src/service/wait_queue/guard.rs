@@ -61,13 +61,12 @@ impl GuardInner {
         self.loss().map_or(Ok(()), |reason| Err(Error::Lost(reason)))
     }
 
-    /// Extends the lease to at least `terms` from now. It tries at most until the hold's deadline.
+    /// Extends the lease to at least `terms` from now. It tries until the hold's deadline.
     pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
         let (hold, core) = (&self.hold, self.core());
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
-        let patience =
-            Patience::for_silence(core.settings.unreachable_after, core.clock_now()).at_most(hold.deadline());
+        let patience = Patience::until(hold.deadline(), core.clock_now());
         let answer = core
             .ask_until(
                 Lane::Foreground,

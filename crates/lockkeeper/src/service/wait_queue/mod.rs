@@ -19,7 +19,7 @@ mod poll_order;
 mod registry;
 mod revocation;
 mod state;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 mod waiter;
 

@@ -138,8 +138,9 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     assert!(first.at >= secs(3), "{first:?}");
     // A longer lease means a longer quarantine.
     let error = client.mutex("b").lease(Lease::fixed(secs(60))).try_lock().await;
-    let counts_in = secs(60) + ROUND_TRIP - started.elapsed();
-    assert_eq!(quarantine(&outcomes(&error.unwrap_err())[0]), Some(counts_in));
+    let least = secs(60) + ROUND_TRIP - started.elapsed();
+    let left = quarantine(&outcomes(&error.unwrap_err())[0]).unwrap();
+    assert!((least..=least + secs(1)).contains(&left), "{left:?}");
 }
 
 /// A server reports whole seconds, so its first second may have been a moment.

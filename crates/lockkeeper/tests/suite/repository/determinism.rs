@@ -1,4 +1,4 @@
-//! Checks the sources that the simulation runs for chance that no seed decides.
+//! Checks that no `select!` in the simulated sources is left to chance. `clippy.toml` forbids the other sources of it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ const SIMULATED: [&str; 10] = [
     "simulation",
 ];
 
-/// The drivers of real stores, tests, and the one module that may ask the system.
-const EXEMPT: [&str; 5] = ["etcd", "postgres", "zookeeper", "tests", "random"];
+/// The drivers of real stores, and tests.
+const EXEMPT: [&str; 4] = ["etcd", "postgres", "zookeeper", "tests"];
 
 fn simulated_files() -> Vec<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -36,44 +36,17 @@ fn simulated_files() -> Vec<PathBuf> {
     files
 }
 
-/// Returns the advice for each statement of `text` whose outcome no seed decides.
-fn unseeded(text: &str) -> Vec<&'static str> {
+fn has_unbiased_select(text: &str) -> bool {
     let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-    let code = lines.flat_map(|line| line.split("//").next().unwrap().split_whitespace());
-    let mut advice = Vec::new();
-    for statement in String::from_iter(code).split(';') {
-        if statement.contains("select!") && !statement.ends_with("select!{biased") {
-            advice.push("begin each `select!` with `biased;`");
-        }
-        if statement.contains("std::collections::")
-            && ["HashMap", "HashSet"].iter().any(|name| statement.contains(name))
-        {
-            advice.push("take hash maps and sets from `base::random`");
-        }
-        if statement.contains("getrandom::") || statement.contains("RandomState") {
-            advice.push("take chance from `fastrand` or `base::random`");
-        }
-    }
-    advice
+    let code = String::from_iter(lines.flat_map(|line| line.split("//").next().unwrap().split_whitespace()));
+    code.split("select!").skip(1).any(|body| !body.starts_with("{biased;"))
 }
 
 #[test]
-fn the_simulated_sources_leave_nothing_to_unseeded_chance() {
-    let files = simulated_files();
+fn each_simulated_select_is_biased() {
+    assert!(has_unbiased_select("tokio::select! {\n    () = a => {}\n}"));
+    let mut files = simulated_files();
     assert!(files.len() > 100, "the sources were not found");
-    let advice = |file: &PathBuf| (file.clone(), unseeded(&fs::read_to_string(file).unwrap()));
-    let found = Vec::from_iter(files.iter().map(advice).filter(|(_, advice)| !advice.is_empty()));
-    assert!(found.is_empty(), "{found:#?}");
-}
-
-#[test]
-fn unseeded_chance_is_recognised() {
-    for code in [
-        "tokio::select! {\n    () = a => {}\n}",
-        "use std::collections::{BTreeMap, HashMap};",
-        "getrandom::fill(&mut bytes);",
-    ] {
-        assert_eq!(unseeded(code).len(), 1, "{code}");
-    }
-    assert!(unseeded("tokio::select! {\n    biased;\n    () = a => {}\n}").is_empty());
+    files.retain(|file| has_unbiased_select(&fs::read_to_string(file).unwrap()));
+    assert!(files.is_empty(), "begin each `select!` with `biased;` in {files:#?}");
 }

@@ -6,4 +6,3 @@ mod items;
 mod package;
 mod structure;
 mod untimed;
-mod wall_clock;

@@ -3,9 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-#[cfg(not(repository))]
-compile_error!("build.rs must set cfg(repository), or all unit tests are skipped");
-
 /// Returns the `key = value` lines of the first TOML table with this header.
 fn table<'a>(text: &'a str, header: &str) -> Vec<(&'a str, &'a str)> {
     let (_, rest) = text.split_once(header).expect(header);

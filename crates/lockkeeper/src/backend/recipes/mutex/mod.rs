@@ -3,7 +3,7 @@
 mod embedded;
 mod hand_off;
 mod key;
-#[cfg(all(repository, feature = "redis", any(test, feature = "__simulation")))]
+#[cfg(all(feature = "redis", any(test, feature = "__simulation")))]
 pub(crate) mod native;
 #[cfg(feature = "redis")]
 mod redis;

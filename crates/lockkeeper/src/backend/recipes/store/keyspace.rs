@@ -151,13 +151,13 @@ impl Keyspace {
     }
 
     /// Every key with what it holds.
-    #[cfg(all(test, repository))]
+    #[cfg(test)]
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &KeyEntry)> {
         self.entries.iter()
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -109,7 +109,7 @@ impl Redirect {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -1,6 +1,5 @@
 //! The masters of a cluster: one engine for each, and an up-to-date slot map.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
@@ -19,6 +18,7 @@ use crate::backend::redis::reply::HostAndPort;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
 use crate::base::limits::MIN_POLL_PAUSE;
+use crate::base::random::HashMap;
 use crate::base::task;
 use crate::engine::{Cause, Engine, StepError};
 use crate::error::Refusal;

@@ -3,7 +3,7 @@
 //! [`url`] reads it from a URL, and [`scrub`] removes its users from error messages.
 
 mod scrub;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 mod url;
 

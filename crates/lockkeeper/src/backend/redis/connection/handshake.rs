@@ -173,7 +173,7 @@ fn field<'a>(hello: &'a Value, name: &str) -> Option<&'a str> {
     text(value)
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

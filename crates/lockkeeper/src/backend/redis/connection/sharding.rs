@@ -70,7 +70,7 @@ impl Connection {
     /// Writes a key, looks for it by all routes and removes it, in one round trip.
     async fn probe_round(&self) -> Result<Sharding, StepError> {
         // A simulation or an application may have seeded the thread's generator.
-        let mut random = fastrand::Rng::with_seed(getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)));
+        let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
         let follow_ups = || {
             let mut routes = fastrand::Rng::with_seed(random.get_seed());

@@ -108,7 +108,7 @@ fn switched_to(data: &[Value], master: &str) -> Option<HostAndPort> {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -19,6 +19,7 @@ async fn acquire_within(stage: &Stage, acquire: &Acquire, limit: Duration) -> Re
 
 /// The caller gives up on a frozen server. The request must have no effect when the server resumes.
 #[test(timed)]
+#[allow(clippy::disallowed_methods, reason = "it stands in for the server")]
 async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
     let stage = Stage::new().await;
     for layout in BOTH {

@@ -253,7 +253,7 @@ async fn check_member(connection: Option<Arc<MemberConnection>>) -> MemberSearch
     usable.ok_or_else(|| StepError::not_sent("no connection"))
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use lockkeeper_testkit::{Ensemble, Store, with_parameters};
 

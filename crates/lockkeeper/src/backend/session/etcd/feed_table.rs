@@ -1,12 +1,12 @@
 //! The watches that a client has on its [stream](super::feed).
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc;
 
 use super::messages::WatchRequest;
 use super::mirror::KeyMirror;
+use crate::base::random::HashMap;
 use crate::engine::StepError;
 
 #[derive(Debug)]

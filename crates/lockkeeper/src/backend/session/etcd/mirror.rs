@@ -3,7 +3,6 @@
 //! All waiters and holders of a keeper share it. It wakes only those whose entries have changed, and it stands in for
 //! reading a long queue.
 
-use std::collections::HashMap;
 use std::mem::take;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, excerpt};
 use crate::backend::session::store::WatchEvent;
 use crate::base::lock;
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
 use crate::engine::{Cause, StepError};
 
 #[derive(Debug, Default)]
@@ -242,7 +242,7 @@ impl MirroredKeys {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -116,7 +116,7 @@ fn time_left(lease: &TimeToLiveResponse, cooldown: Option<Duration>) -> Duration
     cooldown.unwrap_or(granted).saturating_sub(granted.saturating_sub(left))
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -4,7 +4,7 @@
 //! owner. `COPY` of a table has no plan, refuses a view, and needs only the right to read. It cannot filter, so
 //! concurrent calls share one copy.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio_postgres::binary_copy::BinaryCopyOutRow;
@@ -15,6 +15,7 @@ use super::error::malformed_reply;
 use super::rows::{EntryRow, SnapshotRow};
 use super::schema::SchemaFacts;
 use crate::base::lease::whole_milliseconds;
+use crate::base::random::HashMap;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -63,7 +64,7 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
         SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
     let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
     let ms = |from, to: SystemTime| whole_milliseconds(to.duration_since(from).unwrap_or_default());
-    let mut ends = HashMap::<i64, SystemTime>::new();
+    let mut ends = HashMap::<i64, SystemTime>::default();
     for row in connection.copy("session", &SESSION).await? {
         ends.insert(field(&row, 0)?, field(&row, 1)?);
     }

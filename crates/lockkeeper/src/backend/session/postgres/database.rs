@@ -1,6 +1,5 @@
 //! The connections that all sessions of a keeper share, and the calls that need no session.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -25,6 +24,7 @@ use super::watch::{PolledWatches, watch_limit};
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture, WatchEvent};
 use crate::base::name::Name;
+use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::{Cursor, Page, StepError};
 

@@ -28,7 +28,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::config::PostgresConfig;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 pub(crate) use self::config::parameters::OWN_PARAMETERS;
 use self::database::PostgresDatabase;
 use self::session::PostgresSession;

@@ -325,6 +325,6 @@ impl PooledConnection {
 
 /// A number that no other keeper has, above zero.
 pub(super) fn random_id() -> i64 {
-    let random = getrandom::u64().expect("the operating system must provide random bytes");
+    let random = u64::from_ne_bytes(crate::base::random::bytes());
     (random >> 1 | 1).cast_signed()
 }

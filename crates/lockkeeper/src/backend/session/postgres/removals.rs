@@ -1,9 +1,8 @@
 //! The entries whose removal may not be flushed. A crash of the server can restore them, and they would block their names
 //! for as long as the session lives.
 
-use std::collections::HashMap;
-
 use super::rows::RowKey;
+use crate::base::random::HashMap;
 
 #[derive(Debug, Default)]
 pub(super) struct UnflushedRemovals {

@@ -1,6 +1,6 @@
 //! A session, and the changes that a keeper makes in it.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,6 +20,7 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::lease::whole_milliseconds;
 use crate::base::lock;
 use crate::base::name::Name;
+use crate::base::random::HashSet;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How often one commit removes dead entries and looks again. The excerpt of a long queue shows only some of them.

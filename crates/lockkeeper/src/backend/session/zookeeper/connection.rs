@@ -4,7 +4,6 @@
 //! long after their callers gave up. The client therefore runs the driver's task itself, and drops it in time.
 
 use std::cell::Cell;
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -30,6 +29,7 @@ use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::limits::PING_INTERVAL;
 use crate::base::lock;
+use crate::base::random::HashMap;
 use crate::base::task;
 use crate::connect::ServerStream;
 use crate::engine::{Cause, SessionProof, StepError};

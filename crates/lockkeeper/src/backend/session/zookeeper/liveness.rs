@@ -36,7 +36,7 @@ impl SignOfLife {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -4,7 +4,6 @@
 //! their effect. A parent's `cversion` counts those same changes. So a caller reads only the parent's `Stat`, and
 //! applies as many events as that has counted. The result is what a listing would have returned.
 
-use std::collections::HashMap;
 use std::mem::take;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -18,6 +17,7 @@ use super::connection::ClosedFlag;
 use super::error::{DriverResult, if_present};
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE};
 use crate::base::lock;
+use crate::base::random::HashMap;
 use crate::base::task;
 
 /// A mirror and its watch end after this time without a read, or after twice that.

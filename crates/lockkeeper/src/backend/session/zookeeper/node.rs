@@ -121,7 +121,7 @@ fn parse_own(head: &str) -> Option<(Owner, Role)> {
     Some((owner, role))
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::backend::session::snapshot::ROLE_WORDS;

@@ -1,6 +1,5 @@
 //! The nodes below the URL's path: where they are, who may use them, and which of them probably exist.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -17,6 +16,7 @@ use crate::backend::session::path::escape;
 use crate::backend::session::snapshot::Entry;
 use crate::base::lock;
 use crate::base::name::Name;
+use crate::base::random::{HashMap, HashSet};
 
 const MAX_KNOWN_PATHS: usize = 16_384;
 

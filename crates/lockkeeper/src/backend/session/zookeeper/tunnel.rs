@@ -29,7 +29,7 @@ pub(super) struct Tunnel {
 impl Tunnel {
     pub(super) async fn bind() -> io::Result<Self> {
         let loopback: [SocketAddr; 2] = [(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()];
-        let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
+        let random = u32::from_ne_bytes(crate::base::random::bytes());
         Ok(Self {
             listener: TcpListener::bind(&loopback[..]).await?,
             // It fits into a signed number, and is too long to time out.
@@ -65,7 +65,7 @@ impl Tunnel {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use tokio::net::TcpStream;
 

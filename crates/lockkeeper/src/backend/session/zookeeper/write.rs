@@ -3,7 +3,6 @@
 //! Parents are containers, which are deleted some time after their last child. The servers would keep a container that
 //! never had a child, so each is created in the same transaction as its first child.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all, try_join_all};
@@ -21,6 +20,7 @@ use super::tree::NodeTree;
 use crate::backend::session::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameChange, NewEntry};
 use crate::base::lease::whole_milliseconds;
+use crate::base::random::HashMap;
 use crate::error::Effect;
 
 /// How often a transaction is sent while its parents appear or disappear.
@@ -132,7 +132,7 @@ impl NodeTree {
         mut snapshots: Vec<Snapshot>,
         results: &[MultiWriteResult],
     ) -> DriverResult<Committed> {
-        let mut tokens = HashMap::new();
+        let mut tokens = HashMap::default();
         for result in results {
             if let MultiWriteResult::Create { path, stat } = result {
                 tokens.insert(path.as_str(), token_of(stat));

@@ -157,8 +157,9 @@ impl QueueState {
             Some((HoldState::Doubtful, since)) => since,
             _ if self.failures.is_some() => return self.failures.clone(),
             _ => {
+                // The direct attempt of another caller proves nothing, because that caller may not read its reply.
                 let releasing = self.is_releasing().then_some(self.releasing_since);
-                releasing.or(self.dispatcher.asks_since).or(self.first_direct)?
+                releasing.or(self.dispatcher.asks_since)?
             }
         };
         let silent = StepError::possible(Cause::no_reply("answer", &settings.servers, Duration::ZERO));

@@ -115,7 +115,7 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
     Ok((mode, Some(tls)))
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -2,7 +2,6 @@
 
 mod typed;
 
-use std::collections::HashMap;
 use std::mem::take;
 
 use serde::de::DeserializeOwned;
@@ -15,6 +14,7 @@ use super::rows::{APPLICANT, RowKey, SnapshotRow, escape};
 use super::schema::SchemaUse;
 use crate::backend::session::snapshot::Role;
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
+use crate::base::random::HashMap;
 use crate::engine::StepError;
 
 /// With more callers of one name, the schema could not give each of them 16 tokens.
@@ -317,7 +317,7 @@ impl TransactBatch {
     }
 }
 
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::name::Name;

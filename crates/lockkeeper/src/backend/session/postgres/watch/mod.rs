@@ -1,10 +1,10 @@
 //! The watches of a keeper. Only a poll ends one. Any role can send a notification, so that merely starts a poll.
 
 mod table;
-#[cfg(all(test, repository))]
+#[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use crate::backend::session::reply_of;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::WatchEvent;
 use crate::base::lock;
+use crate::base::random::HashSet;
 use crate::engine::StepError;
 
 /// A poll takes no further names once it has this many names and entries.

@@ -1,6 +1,6 @@
 //! Which names are watched, and when each is polled next.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::postgres::rows::RowKey;
 use crate::backend::session::store::WatchEvent;
+use crate::base::random::HashMap;
 use crate::engine::StepError;
 
 /// The interval for holders, and for waiters in a queue that stands still.

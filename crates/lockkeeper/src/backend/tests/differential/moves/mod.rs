@@ -5,7 +5,7 @@ mod fair;
 mod peers;
 mod steps;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
 
 use fastrand::Rng;
@@ -15,6 +15,7 @@ use crate::backend::embedded::tests::Foreign;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
 use crate::engine::{
     BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MUTEX, ObjectSpec, PLAIN_MUTEX,
     QueueEntry, READER, SEMAPHORE, Step, Target, WRITER, all_specs,
@@ -126,8 +127,8 @@ impl Moves {
                 .map(|number| Owner::from_text(&format!("{PROCESS}:{number}")))
                 .collect(),
             permits: (0..OWNERS).map(permits).collect(),
-            granted: HashMap::new(),
-            queue_entries: HashMap::new(),
+            granted: HashMap::default(),
+            queue_entries: HashMap::default(),
             queue: 0,
             planned: None,
         }

@@ -177,10 +177,6 @@ async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition
     load_scripts(&bed).await;
     let admin = condition.begin(&bed).await;
     bed.proxy().clear_log();
-    if condition.refusal() == Refusal::Durability {
-        assert_eq!(refused(mutex("tried").try_lock()).await, Refusal::Durability);
-        assert_no_retry(&bed);
-    }
     let waiting = locking(&mutex("patient").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());

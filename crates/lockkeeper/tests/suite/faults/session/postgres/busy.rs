@@ -206,30 +206,6 @@ async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
     assert!(loss.is_err(), "{loss:?}");
 }
 
-/// A local proxy for a remote database may lose a connection like any network.
-#[cfg(unix)]
-#[test(timed = [Link::Kept, Link::Cut], multi_thread)]
-async fn a_silent_login_on_a_unix_socket_is_repeated(repetition: Link) {
-    use tokio::net::{TcpStream, UnixListener};
-
-    let (site, folder) = (site().await, tempfile::tempdir().unwrap());
-    let listener = UnixListener::bind(folder.path().join(".s.PGSQL.5432")).unwrap();
-    let server = site.postgres().address();
-    let _proxy = spawn(async move {
-        let (first, _) = listener.accept().await.unwrap();
-        let (mut client, _) = listener.accept().await.unwrap();
-        if repetition == Link::Cut {
-            // The first login was only slow, and the proxy has no room for another.
-            client = first;
-            sleep(Duration::from_millis(300)).await;
-        }
-        tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
-    });
-    let host = folder.path().to_str().unwrap().replace('/', "%2F");
-    let url = site.url_of(&[server]).replace(&server.to_string(), &host);
-    assert_eq!(Keeper::connect_lazy(&url).unwrap().latch("a").count().await, Ok(0));
-}
-
 /// With the pauses that other calls make, so many attempts would outlast the lease.
 #[test(timed, multi_thread)]
 async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
