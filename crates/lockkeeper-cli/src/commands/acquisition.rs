@@ -126,7 +126,7 @@ pub(super) async fn acquire(
     };
     match acquired {
         Ok(Some(acquired)) => Ok(acquired),
-        Err(error) if !error.is_contention() => Err(error.into()),
+        Err(error) if !error.is_contention() && !matches!(error, Error::TimedOut { .. }) => Err(error.into()),
         busy => {
             confirmation.await?;
             Err(explain(keeper, request, busy.err(), deadline).await)

@@ -294,12 +294,12 @@ impl Error {
         }
     }
 
-    /// Whether the call only lost to another caller, or ran out of time waiting.
+    /// Whether the call only lost to other callers. A timeout that a slow server has caused does not count.
     #[must_use]
     pub const fn is_contention(&self) -> bool {
         matches!(
             self,
-            Self::Busy { .. } | Self::TimedOut { .. } | Self::AttemptsExhausted { .. }
+            Self::Busy { .. } | Self::TimedOut { was_busy: true, .. } | Self::AttemptsExhausted { .. }
         )
     }
 
@@ -331,7 +331,7 @@ impl Error {
         match self {
             Self::Refused { refusal, .. } => refusal.is_transient(),
             Self::NoQuorum { needed, nodes, .. } => may_find_a_quorum(nodes, *needed),
-            Self::Unconfirmed { .. } => true,
+            Self::Unconfirmed { .. } | Self::TimedOut { .. } => true,
             _ => self.is_contention() || self.is_unreachable(),
         }
     }

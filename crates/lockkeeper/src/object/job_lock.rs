@@ -219,8 +219,6 @@ impl JobLock {
                     (inner.core().check_open()).inspect_err(|_| inner.hold.keep_period(false))?;
                     Ok(JobRun::Started(JobGuard(inner)))
                 }
-                // A slow server says nothing about other runs.
-                Err(error @ Error::TimedOut { was_busy: false, .. }) => Err(error),
                 Err(error) if error.is_contention() => Ok(JobRun::Skipped),
                 Err(error) => Err(error),
             }

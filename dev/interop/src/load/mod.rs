@@ -117,7 +117,7 @@ impl Worker {
             .await
         {
             Ok(hold) => hold,
-            Err(error) if error.is_contention() => {
+            Err(error) if error.is_contention() || matches!(error, Error::TimedOut { .. }) => {
                 for attempt in attempts {
                     attempt.refused(if patient { "stuck" } else { "impatient" });
                 }

@@ -4,7 +4,6 @@ use std::error::Error;
 use std::sync::Arc;
 
 use redis::{ErrorKind, RedisError, ServerError};
-use tokio::io::AsyncReadExt;
 
 use super::config::RedisConfig;
 use crate::engine::{Cause, StepError};

@@ -71,13 +71,7 @@ fn parse_root(root: &str) -> Result<String, Error> {
     ))
 }
 
-#[cfg(all(
-    test,
-    repository,
-    feature = "etcd",
-    feature = "zookeeper",
-    feature = "tls-no-provider"
-))]
+#[cfg(all(test, feature = "etcd", feature = "zookeeper", feature = "tls-no-provider"))]
 mod tests {
     use super::*;
 

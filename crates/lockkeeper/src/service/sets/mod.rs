@@ -92,8 +92,7 @@ impl<'a> TimeLimit<'a> {
 
     /// Whether the call goes on after a failed attempt.
     fn outlasts(&self, error: &Error) -> bool {
-        let is_temporary = error.is_contention() || error.is_retryable();
-        is_temporary && self.budget != Budget::Try && !self.left().is_zero()
+        error.is_retryable() && self.budget != Budget::Try && !self.left().is_zero()
     }
 
     fn timed_out(&self, queue: &WaitQueue) -> Error {

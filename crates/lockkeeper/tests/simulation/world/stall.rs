@@ -16,7 +16,7 @@ fn a_stalled_caller_does_not_make_a_healthy_server_seem_unreachable() {
         let mut stalled = pin!(mutex.lock());
         assert!(poll!(&mut stalled).is_pending());
         let error = mutex.clone().max_wait(ms(700)).lock().await.unwrap_err();
-        assert!(error.is_contention(), "{error:?}");
+        assert!(matches!(error, lockkeeper::Error::TimedOut { .. }), "{error:?}");
         Ok(())
     });
     assert_eq!(outcome.finding, None);

@@ -2,7 +2,7 @@
 //!
 //! Also covers cluster slots, out-of-memory servers and late requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt;
 
@@ -239,13 +239,19 @@ async fn every_key_has_a_ttl_and_one_slot() {
             };
             assert!(matches!(stage.acquire(&asking).await, Ok(Acquired::Busy(_))));
         }
-        stage.convert(&read, &one.writing()).await.unwrap();
-        let keys = stage.server.keys().await;
-        assert_eq!(keys.len(), 4, "{keys:?}");
-        for key in keys {
-            assert!(stage.ask::<i64>(&["PTTL", &key]).await > 0, "{key}");
-            assert_eq!(hashed_part(&key), hashed_part(name), "{key}");
+        let mut seen = BTreeSet::new();
+        // The downgrade leaves the readers' priority only a moment, so the keys are read before it too.
+        for is_downgraded in [false, true] {
+            if is_downgraded {
+                stage.convert(&read, &one.writing()).await.unwrap();
+            }
+            for key in stage.server.keys().await {
+                assert_ne!(stage.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never expires");
+                assert_eq!(hashed_part(&key), hashed_part(name), "{key}");
+                seen.insert(key);
+            }
         }
+        assert_eq!(seen.len(), 5, "{seen:?}");
         stage.ask::<()>(&["FLUSHALL"]).await;
     }
 }

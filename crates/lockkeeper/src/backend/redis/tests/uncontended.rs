@@ -85,6 +85,17 @@ async fn a_retry_of_a_small_grant_gets_the_same_token() {
     }
 }
 
+/// The small script would decline the owner's own lock. A slow server has no time for two requests within one limit.
+#[test(wire, paused)]
+async fn the_retry_of_an_unanswered_acquire_takes_one_request() {
+    let _stopped = stop_timers();
+    let stage = stage().await;
+    let step = asking(&target(Layout::Redisson, "a"), &owner());
+    let granted = stage.granted(&step).await;
+    drop(step.requests.sending(stage.engine.server.now()));
+    assert_eq!(stage.counting(stage.granted(&step)).await, (granted, 1));
+}
+
 #[test(wire)]
 async fn the_general_script_decides_what_is_unusual() {
     for layout in BOTH {

@@ -2,7 +2,6 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use futures_util::FutureExt;
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use super::*;

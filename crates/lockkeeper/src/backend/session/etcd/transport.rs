@@ -5,7 +5,6 @@ use std::io;
 use std::task::{Context, Poll};
 
 use hyper_util::rt::TokioIo;
-use tokio::io::AsyncReadExt;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 

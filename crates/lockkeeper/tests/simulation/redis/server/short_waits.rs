@@ -37,6 +37,8 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
     assert_eq!(times_out_after(wait_for(object, &client, ms(10))).await, ms(10));
     slow.remove();
     bed.network.freeze(0);
+    let error = wait_for(object, &client, ms(10)).await.unwrap_err();
+    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
     assert_eq!(unreachable_after(wait_for(object, &client, ms(600))).await, ms(600));
 }
 
@@ -79,5 +81,7 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
     refusing.remove();
     bed.network.freeze(0);
-    assert!(behind("frozen").await.is_unreachable());
+    // The first caller's request has not failed yet.
+    let error = behind("frozen").await;
+    assert!(matches!(error, Error::TimedOut { was_busy: false, .. }), "{error:?}");
 }

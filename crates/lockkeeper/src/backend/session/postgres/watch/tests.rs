@@ -35,7 +35,11 @@ async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_noti
         watches.set_listening(is_listening);
         let mut watch = Box::pin(waiter(&watches, "a", 2));
         assert!((&mut watch).now_or_never().is_none());
-        watches.apply(&keys, &[], &Ok((vec![(Some(1), Some((7, holder)))], HashSet::new())));
+        watches.apply(
+            &keys,
+            &[],
+            &Ok((vec![(Some(1), Some((7, holder)))], HashSet::default())),
+        );
         sleep(Duration::from_secs(25)).await;
         // The session ahead may have expired, so the waiter reads and watches again.
         watch.set(waiter(&watches, "a", 2));

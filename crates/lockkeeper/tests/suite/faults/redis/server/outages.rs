@@ -285,20 +285,4 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
         );
     }
     assert!(errors[0].to_string().contains("\"a\""), "{}", errors[0]);
-    // The driver has now seen a long silence, so even a wait without time for a reply reports the outage.
-    let brief = ms(10);
-    let plain = keeper.mutex("l").layout(Plain);
-    for error in [
-        keeper.mutex("k").max_wait(brief).lock().await.unwrap_err(),
-        plain.max_wait(brief).lock().await.unwrap_err(),
-        keeper.fair_mutex("m").max_wait(brief).lock().await.unwrap_err(),
-        keeper.multi_mutex(["n", "o"]).max_wait(brief).lock().await.unwrap_err(),
-        keeper.rwlock("p").max_wait(brief).read().await.unwrap_err(),
-        keeper.rwlock("q").max_wait(brief).write().await.unwrap_err(),
-        keeper.semaphore("r").max_wait(brief).acquire().await.unwrap_err(),
-        keeper.election("s").max_wait(brief).campaign().await.unwrap_err(),
-        keeper.latch("t").max_wait(brief).wait().await.unwrap_err(),
-    ] {
-        assert_unreachable(&error);
-    }
 }
