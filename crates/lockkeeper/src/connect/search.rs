@@ -1,9 +1,10 @@
 //! Finds an address that responds, among all addresses of one or more hosts.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 
 use super::{HostAddress, Race, authority, resolve};
 use crate::engine::{Cause, StepError};
@@ -45,17 +46,22 @@ impl<'a> HostSearch<'a> {
             repeat_after: self.repeat_after,
             limit: self.limit,
         };
+        // A silent address must not hide that another address of its host has refused for good.
+        let refusal = OnceLock::new();
         let first = self.previous.map_or(self.first, |previous| previous.index + 1);
-        let host = |number| self.search_host((first + number) % self.hosts.len(), &attempt).boxed();
-        race.run(self.hosts.len(), host)
-            .await
-            .map_err(|cause| self.error(cause))
+        let host = |number| {
+            self.search_host((first + number) % self.hosts.len(), &attempt, &refusal)
+                .boxed()
+        };
+        let found = race.run(self.hosts.len(), host).await;
+        found.map_err(|cause| self.error(refusal.into_inner().or(cause)))
     }
 
-    async fn search_host<'f, T>(
+    async fn search_host<'f, T: Send>(
         &self,
         index: usize,
         attempt: &impl Fn(HostAddress) -> BoxFuture<'f, Result<T, StepError>>,
+        refusal: &OnceLock<Cause>,
     ) -> Result<T, StepError> {
         let (host, port) = &self.hosts[index];
         let unresolved = |error| StepError::not_sent(format!("{}: {error}", authority(host, *port)));
@@ -69,7 +75,13 @@ impl<'a> HostSearch<'a> {
             host: host.clone(),
             socket: sockets[number],
         };
-        let race = Race::staggered(self.stagger).run(sockets.len(), |number| attempt(address(number)));
+        let note = |error: &StepError| {
+            if !error.is_transient() {
+                refusal.get_or_init(|| error.cause.clone());
+            }
+        };
+        let attempt = |number| attempt(address(number)).inspect_err(note).boxed();
+        let race = Race::staggered(self.stagger).run(sockets.len(), attempt);
         race.await.map_err(|cause| self.error(cause))
     }
 

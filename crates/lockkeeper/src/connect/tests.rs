@@ -140,3 +140,22 @@ async fn a_keeper_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     let (connected, ()) = tokio::join!(timeout(PATIENCE, connecting), healing);
     connected.unwrap().unwrap();
 }
+
+#[test(paused)]
+async fn a_silent_address_does_not_hide_the_refusal_of_another() {
+    use crate::engine::{Cause, StepError};
+
+    let hosts = [("half-silent.test".to_owned(), 1)];
+    let addresses = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    NAMES.lock().unwrap().insert(hosts[0].0.clone(), addresses.into());
+    let denied = StepError::none(Cause::Refused(crate::Refusal::Permission, String::new()));
+    let search = super::HostSearch {
+        limit: Duration::from_secs(1),
+        ..super::HostSearch::of(&hosts)
+    };
+    let found = search.run::<()>(|address| match address.socket.port() {
+        1 => Box::pin(std::future::pending()),
+        _ => Box::pin(std::future::ready(Err(denied.clone()))),
+    });
+    assert_eq!(found.await, Err(denied.clone()));
+}

@@ -112,6 +112,11 @@ impl InFlightRequests {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
 
+    /// Whether the client has stopped waiting for some reply.
+    pub(crate) fn has_unanswered(&self) -> bool {
+        self.abandoned.load(Ordering::Acquire)
+    }
+
     /// These requests, for [`Release::unanswered`](super::Release::unanswered).
     pub(crate) fn if_open(self: &Arc<Self>) -> Option<Arc<Self>> {
         self.is_open().then(|| Arc::clone(self))
@@ -124,7 +129,7 @@ impl InFlightRequests {
 
     /// The last stamp at which a request may still run. 0 if every request was answered.
     pub(crate) fn open_until(&self) -> u64 {
-        if self.in_flight.load(Ordering::Acquire) > 0 || self.abandoned.load(Ordering::Acquire) {
+        if self.in_flight.load(Ordering::Acquire) > 0 || self.has_unanswered() {
             self.last_stamp.load(Ordering::Acquire)
         } else {
             0

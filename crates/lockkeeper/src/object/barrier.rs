@@ -138,7 +138,7 @@ impl Barrier {
     /// - [`Error::Unreachable`] if the limit is reached and the server does not confirm within 250 ms that the
     ///   participant has left. Without a limit, it is returned after the server has been silent for
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). With any limit, it is
-    ///   returned if an arrival that was sent stays unanswered for the lease plus 30 seconds. The outcome is then
+    ///   returned if an arrival that was sent stays unanswered for 30 seconds. The outcome is then
     ///   unknown: the round may have opened for the others. Otherwise it breaks when the server learns that the
     ///   participant has left, or when its lease expires.
     /// - [`Error::WrongKind`], [`Error::Refused`] or [`Error::Closed`].

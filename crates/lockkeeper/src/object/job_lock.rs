@@ -230,22 +230,23 @@ impl JobLock {
 async fn try_through_outage(queue: &Arc<WaitQueue>, request: &Request) -> Result<Arc<GuardInner>, Error> {
     let (core, settings) = (&queue.core, &queue.core.settings);
     let started = core.now();
-    let end = started.plus(
-        settings
-            .unreachable_after
-            .min(request.spec.period)
-            .max(settings.response_limit),
-    );
+    let limit = settings.unreachable_after.min(request.spec.period);
+    let end = started.plus(limit.max(settings.response_limit));
     let mut backoff = Backoff::new();
+    let mut refusal = None;
     loop {
         let result = queue.acquire_with(request, Patience::until(end, core.now())).await;
-        // A refusal without an end may come from the entry of a machine that this one's slow attempt has just refused.
         let was_slow = core.now().since(started) > NO_REPLY_AFTER;
-        let is_doubtful = was_slow && matches!(result, Err(Error::Busy { time_left: None, .. }));
-        let again = core.now().plus(backoff.next());
-        if again >= end || !(is_doubtful || matches!(result, Err(Error::Unconfirmed { .. }))) {
-            return result;
+        match &result {
+            // A refusal without an end may come from a machine that this one's slow attempt has just refused.
+            Err(busy @ Error::Busy { time_left: None, .. }) if was_slow => refusal = Some(busy.clone()),
+            Err(error) if error.is_retryable() && !error.is_contention() => {}
+            _ => return result,
         }
-        core.sleep_until(again).await;
+        core.sleep_until(core.now().plus(backoff.next()).min(end)).await;
+        if core.now() >= end {
+            // The last try may only have been cut short.
+            return refusal.map_or(result, Err);
+        }
     }
 }

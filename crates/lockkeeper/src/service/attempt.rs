@@ -236,13 +236,14 @@ impl Attempt {
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
-            let mut window = settings.unreachable_after.min(RETRY_WINDOW);
-            let mut is_retried: fn(&StepError) -> bool = StepError::is_transient;
-            if self.has_successor {
-                // The lease counts from the first request, so a much later grant is worth less than a new attempt.
-                window = window.min((self.spec.terms.trusted() / 4).max(settings.response_limit));
-                is_retried = may_find_own_grant;
-            }
+            // The lease counts from the first request, so a much later grant is worth less than a new attempt.
+            let useful = (self.spec.terms.trusted() / 4).max(settings.response_limit);
+            let window = useful.min(settings.unreachable_after).min(RETRY_WINDOW);
+            let is_retried = if self.has_successor {
+                may_find_own_grant
+            } else {
+                StepError::is_transient
+            };
             let patience = patience.at_most(core.clock_now().plus(window));
             let step = || {
                 let mut step = self.step.clone();

@@ -34,7 +34,7 @@ pub(super) enum RequestClass {
     Release,
     /// The attempts of dispatchers. Behind a burst, they would lose a queue entry or a lock that was handed to them.
     Waiter,
-    /// All other requests: first attempts, operations and repeated releases.
+    /// All other requests, such as first attempts and operations.
     Call,
 }
 

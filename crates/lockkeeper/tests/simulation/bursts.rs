@@ -8,7 +8,7 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ROUND_TRIP, Started, acquires, ms, secs, spawn, timed};
+use crate::fixture::{Bed, ROUND_TRIP, Started, acquires, ms, releases, secs, spawn, timed};
 
 /// It takes the server longer than a response limit.
 const BURST: usize = 1_000;
@@ -284,4 +284,20 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     sleep(ms(1)).await;
     let (started, took) = timed(late.try_start()).await;
     assert!(started.is_err() && took <= ms(2_500), "{started:?}, {took:?}");
+}
+
+#[test(paused)]
+async fn a_refused_release_is_repeated_during_a_burst() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, other] = keepers(&network, Family::Redis).await;
+    let guard = keeper.mutex("dropped").lock().await.unwrap();
+    network
+        .on(releases("dropped"))
+        .times(1)
+        .refuse(lockkeeper::Refusal::ReadOnly);
+    let _tries = tries(&keeper, "row", BURST * 2);
+    sleep(ms(10)).await;
+    drop(guard);
+    sleep(SHORT_QUEUE * 2).await;
+    drop(other.mutex("dropped").try_lock().await.unwrap());
 }

@@ -113,6 +113,7 @@ async fn the_retries_end_with_the_time_limit_or_the_period(store: Store) {
     for (limit, period, expected) in [
         (secs(10), PERIOD, secs(10)),
         (secs(3), PERIOD, secs(3)),
+        (secs(60), PERIOD, secs(60)),
         (secs(10), ms(3_500), ms(3_500)),
         // The call always gets the time for one reply.
         (secs(10), ms(600), secs(2)),
@@ -222,4 +223,33 @@ async fn a_machine_that_was_frozen_beyond_its_period_sends_no_request() {
     sleep(PERIOD).await;
     assert!(starting.await.is_err());
     assert_eq!(machine.link.count(&acquires("job")), 1);
+}
+
+#[test(paused, model = STORES)]
+async fn a_run_after_an_outage_has_most_of_its_fixed_lease(store: Store) {
+    for fault in [Fault::Refuse(Refusal::ReadOnly), Fault::Lose, Fault::LoseReply] {
+        let fleet = Fleet::on(store, 1);
+        let job = fleet.machine().job.at_most(secs(10));
+        let rule = fleet.network.on(Matcher::requests()).inject(fault);
+        let (run, ()) = tokio::join!(job.try_start(), async {
+            sleep(secs(5)).await;
+            rule.remove();
+        });
+        let guard = run.unwrap().started().unwrap();
+        sleep(secs(7)).await;
+        assert_eq!(guard.state(), lockkeeper::HoldState::Held, "{fault:?}");
+    }
+}
+
+/// The slow machine asks again until its time is up, which may cut its last request short.
+#[test(paused, model = STORES)]
+async fn a_slow_machine_skips_a_run_that_outlasts_its_period(store: Store) {
+    for seed in 0..10 {
+        let fleet = Fleet::on(store, seed);
+        let [running, slow] = [(); 2].map(|()| fleet.machine());
+        let _run = running.job.at_least(secs(1)).try_start().await.unwrap();
+        sleep(secs(2)).await;
+        slow.link.set_latency(ms(200));
+        assert_eq!(starts(&slow.job).await, Ok(false), "seed {seed}");
+    }
 }

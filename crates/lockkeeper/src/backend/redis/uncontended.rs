@@ -26,8 +26,9 @@ pub(super) async fn acquire(
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
-    // A declined request would wait for the replicas too.
-    let is_worth_trying = step.is_uncontended() && connection.server.config.replicas == 0;
+    // A declined request would wait for the replicas too. A retry would be declined because of its own grant.
+    let replicas = connection.server.config.replicas;
+    let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_unanswered();
     if !is_worth_trying || step.ttl() == 0 || contention.affects_acquire(name, sent) {
         return Ok(None);
     }

@@ -119,7 +119,8 @@ impl PartialSet<'_> {
             }
             // A busy member must not hide the failure of another.
             let final_errors = refusals.iter().filter(|(_, error)| !limit.outlasts(error));
-            if let Some((index, error)) = final_errors.min_by_key(|(_, error)| error.is_contention()) {
+            let is_no_failure = |error: &Error| error.is_contention() || matches!(error, Error::TimedOut { .. });
+            if let Some((index, error)) = final_errors.min_by_key(|(_, error)| is_no_failure(error)) {
                 if error.is_contention() {
                     self.holders_of_namesake(*index).await?;
                 }

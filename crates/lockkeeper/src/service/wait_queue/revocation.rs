@@ -174,8 +174,14 @@ impl Revocation {
             }
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
-                // Repeats may be slow and many, so they use only spare slots, and none of first releases.
-                next = match core.server_of(&self.release.target.name).free_slot(RequestClass::Call) {
+                let server = core.server_of(&self.release.target.name);
+                let slot = if self.only_repeats {
+                    // A quorum's silent node makes these repeats slow and many, so they use only spare slots.
+                    server.free_slot(RequestClass::Call)
+                } else {
+                    Some(server.slot(RequestClass::Release).await)
+                };
+                next = match slot {
                     Some(_slot) => self.send(&mut backoff).boxed().await,
                     None => Some(core.clock_now().plus(backoff.next())),
                 };
@@ -200,6 +206,7 @@ impl Revocation {
                     Released::NotThere if self.may_have_released => Released::Unclear,
                     released => released,
                 }));
+                self.only_repeats = answer.outvotes_leftovers;
                 // A late request usually arrives soon. So repeat early and often, and once more when none can run.
                 answer
                     .open_for?

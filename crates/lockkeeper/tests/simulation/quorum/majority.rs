@@ -113,7 +113,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let other = client.mutex("other").lease(lease).lock().await.unwrap();
     nodes.majority().for_each(|node| bed.network.stop(node));
     let (extended, freed) = tokio::join!(guard.extend(secs(40)), other.unlock());
-    assert_outage(&extended.unwrap_err());
+    assert!(extended.unwrap_err().is_lost());
     let error = freed.unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
     assert_eq!(error.effect(), Effect::Possible);
