@@ -174,13 +174,13 @@ fn without_parameter(url: &str, unwanted: &str) -> String {
 /// Adds a parameter to a valid URL, or to each URL of a quorum, unless it is there already.
 pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
     if let Some(nodes) = quorum_urls(url) {
-        if nodes.split_whitespace().any(|node| split_off_parameter(node, name).1) {
+        if nodes.split_whitespace().any(|node| has_parameter(node, name)) {
             return url.to_owned();
         }
         let nodes = Vec::from_iter(nodes.split_whitespace().map(|node| or_parameter(node, name, value)));
         return format!("quorum:{}", nodes.join(" "));
     }
-    if split_off_parameter(url, name).1 {
+    if has_parameter(url, name) {
         return url.to_owned();
     }
     let separator = if url.contains('?') { '&' } else { '?' };
@@ -190,15 +190,8 @@ pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
     )
 }
 
-/// Returns the URL without a parameter, and whether it had that.
-pub(crate) fn split_off_parameter(url: &str, unwanted: &str) -> (String, bool) {
-    let (address, query) = url.split_once('?').unwrap_or((url, ""));
-    let is_unwanted = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| name == unwanted);
-    match query.split('&').partition::<Vec<_>, _>(is_unwanted) {
-        (found, _) if found.is_empty() => (url.to_owned(), false),
-        (_, kept) if kept.is_empty() => (address.to_owned(), true),
-        (_, kept) => (format!("{address}?{}", kept.join("&")), true),
-    }
+fn has_parameter(url: &str, name: &str) -> bool {
+    without_parameter(url, name) != url
 }
 
 /// A user and a password, each of which may be missing.
