@@ -10,7 +10,6 @@ pub(crate) mod credentials;
 mod options;
 mod race;
 mod search;
-mod spelling;
 #[cfg(test)]
 mod tests;
 mod tls;
