@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Cmd, cmd};
-use tokio::time::{Instant, sleep};
 
 use super::sentinel_views::SentinelSurvey;
 use super::tokens::LeadingMark;
@@ -16,8 +15,6 @@ use crate::error::Error;
 
 /// How many further connections are opened to detect a load balancer.
 const EXTRA_CONNECTIONS: usize = 3;
-const CLOCK_SAMPLES: usize = 10;
-const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_millis(80);
 
 /// The settings that the checks need.
 const SETTINGS: [&str; 7] = [
@@ -66,16 +63,6 @@ impl ReplyFields {
     }
 }
 
-/// One reading of the server's clock, between two readings of the local clock. All times are in microseconds.
-#[derive(Clone, Copy)]
-pub(super) struct ClockSample {
-    pub(super) sent: i64,
-    pub(super) received: i64,
-    pub(super) server: i64,
-    /// The local wall clock, halfway between `sent` and `received`.
-    pub(super) wall: i64,
-}
-
 /// The input of all checks of one server.
 pub(super) struct ServerFacts {
     pub(super) config: RedisConfig,
@@ -90,7 +77,8 @@ pub(super) struct ServerFacts {
     /// The distinct run ids that connections to this address reported.
     pub(super) run_ids: Vec<String>,
     pub(super) sharding: Sharding,
-    pub(super) clock_samples: Vec<ClockSample>,
+    /// How many microseconds the server's clock is ahead of this machine's.
+    pub(super) clock_offset: Option<i64>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
     pub(super) leading_mark: Option<LeadingMark>,
@@ -115,7 +103,7 @@ impl ServerFacts {
             settings: read_settings(connection).await.unwrap_or_default(),
             unrestricted_publishers: unrestricted_publishers(connection).await,
             sharding,
-            clock_samples: sample_clock(connection).await?,
+            clock_offset: clock_offset(connection).await?,
             replica_clocks: replica_clocks(connection).await,
             leading_mark: LeadingMark::find(connection, sharding).await,
             config: config.clone(),
@@ -211,27 +199,33 @@ async fn replica_clocks(master: &AdminConnection) -> Vec<(String, i64)> {
             && let Ok(Some(time)) = server_time(&replica).await
             && let Ok(Some(after)) = server_time(master).await
         {
-            offsets.push((config.server(), (time - after).max(0) + (time - before).min(0)));
+            offsets.push((config.server(), lead(time, before, after)));
         }
     }
     offsets
 }
 
 #[allow(clippy::disallowed_methods, reason = "the offset is only reported")]
-async fn sample_clock(connection: &AdminConnection) -> Result<Vec<ClockSample>, Error> {
+async fn clock_offset(connection: &AdminConnection) -> Result<Option<i64>, Error> {
     let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
-    let began = Instant::now();
-    let now = || micros(began.elapsed());
-    let mut samples = Vec::new();
-    for _ in 0..CLOCK_SAMPLES {
-        let (sent, server, received) = (now(), server_time(connection).await?, now());
-        samples.extend(server.map(|server| ClockSample {
-            sent,
-            received,
-            server,
-            wall: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros) - (received - sent) / 2,
-        }));
-        sleep(CLOCK_SAMPLE_INTERVAL).await;
+    let now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros);
+    let before = now();
+    Ok(server_time(connection).await?.map(|time| lead(time, before, now())))
+}
+
+/// How far `time` is ahead of a clock that was read before and after it, or 0 if it lies between the readings.
+fn lead(time: i64, before: i64, after: i64) -> i64 {
+    (time - after).max(0) + (time - before).min(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offset_within_the_latency_is_ignored() {
+        assert_eq!(lead(1_400, 1_000, 2_000), 0);
+        assert_eq!(lead(5_000, 1_000, 2_000), 3_000);
+        assert_eq!(lead(300, 1_000, 2_000), -700);
     }
-    Ok(samples)
 }

@@ -51,7 +51,7 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
 /// The diagnoses of a deployment, and the masters that replied.
 type Diagnosed = (Vec<Diagnosis>, Masters);
 
-/// Checks which guarantee a deployment gives, and what weakens it. This only reads, and takes about a second.
+/// Checks which guarantee a deployment gives, and what weakens it. This only reads.
 ///
 /// For a quorum or a cluster, the first diagnosis covers the whole deployment. One for each master follows, including
 /// cluster masters that the URL does not name. An unreachable master is then a finding, not an error.

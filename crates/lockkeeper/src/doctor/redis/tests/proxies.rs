@@ -40,18 +40,16 @@ where
     (url, task)
 }
 
-/// Starts a proxy that adds an hour to the replies to `TIME`, from the `nth` on.
-async fn clock_shifting_proxy(server: &RedisServer, nth: usize) -> (String, tokio::task::JoinHandle<()>) {
+/// Starts a proxy that adds an hour to the replies to `TIME`.
+async fn clock_shifting_proxy(server: &RedisServer) -> (String, tokio::task::JoinHandle<()>) {
     // An array of two, of which the first has ten digits: no other reply begins like this.
     const TIME: &[u8] = b"*2\r\n$10\r\n";
     let changing = move || {
-        let mut readings = 0;
         move |reply: &mut [u8]| {
             let mut at = 0;
             while let Some(found) = reply[at..].windows(TIME.len()).position(|part| part == TIME) {
                 at += found + TIME.len();
-                readings += 1;
-                if readings >= nth && reply.len() >= at + 10 {
+                if reply.len() >= at + 10 {
                     let digits = std::str::from_utf8(&reply[at..at + 10]).unwrap();
                     let later = digits.parse::<u64>().unwrap() + 3600;
                     reply[at..at + 10].copy_from_slice(later.to_string().as_bytes());
@@ -63,22 +61,14 @@ async fn clock_shifting_proxy(server: &RedisServer, nth: usize) -> (String, toki
 }
 
 #[test(wire)]
-async fn a_clock_that_steps_or_is_off_is_seen() {
+async fn a_clock_that_is_off_is_seen() {
     let server = RedisServer::start();
     let report = diagnosis(&server.url()).await;
-    assert_eq!(severity(&report, "clock-steps"), None, "{report:?}");
     assert_eq!(severity(&report, "clock-offset"), None, "{report:?}");
 
-    // The handshake reads the clock once on each connection.
-    let (url, proxy) = clock_shifting_proxy(&server, 5).await;
+    let (url, proxy) = clock_shifting_proxy(&server).await;
     let report = diagnosis(&url).await;
     proxy.abort();
-    assert_eq!(severity(&report, "clock-steps"), Some(Severity::Serious), "{report:?}");
-
-    let (url, proxy) = clock_shifting_proxy(&server, 1).await;
-    let report = diagnosis(&url).await;
-    proxy.abort();
-    assert_eq!(severity(&report, "clock-steps"), None, "{report:?}");
     assert_eq!(severity(&report, "clock-offset"), Some(Severity::Warning), "{report:?}");
 }
 
@@ -112,7 +102,7 @@ async fn several_servers_behind_one_address_are_found() {
 async fn a_server_that_falls_silent_is_unreachable() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(3).black_hole();
+    let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(2).black_hole();
     let began = std::time::Instant::now();
     let result = crate::Keeper::builder().diagnose(&proxy.url(), None).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
