@@ -29,8 +29,6 @@ pub(super) struct SentinelView {
     pub(super) others: usize,
     /// The last known number of replicas, including unreachable ones.
     pub(super) replicas: u64,
-    /// Whether it considers the master down.
-    pub(super) is_down: bool,
 }
 
 impl SentinelSurvey {
@@ -60,6 +58,5 @@ fn parse_view(reply: Value) -> Option<SentinelView> {
         quorum: usize::try_from(number("quorum")?).ok()?,
         others: usize::try_from(number("num-other-sentinels")?).ok()?,
         replicas: number("num-slaves")?,
-        is_down: fields.get("flags")?.split(',').any(|flag| flag.ends_with("_down")),
     })
 }

@@ -48,10 +48,4 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .why("A failover is in progress, or some sentinels are cut off from the others.")
             .remedy("Run the diagnosis again in a minute. If the finding persists, check the sentinels' logs.");
     }
-    if let down @ 1.. = views.iter().filter(|view| view.is_down).count() {
-        let found = format!("{down} of the sentinels reported the master as down");
-        out.add(Warning, "master-suspected", &found)
-            .why("A failover may start at any moment.")
-            .remedy("Check the network between the sentinels and the master.");
-    }
 }

@@ -1,8 +1,6 @@
 //! Diagnoses of a master behind sentinels.
 
-use std::time::Duration;
-
-use lockkeeper_testkit::{ReplicatedGroup, wait_until};
+use lockkeeper_testkit::ReplicatedGroup;
 
 use super::{Severity, diagnosis, set, severity};
 
@@ -135,35 +133,12 @@ async fn one_sentinel_is_too_few() {
 }
 
 #[test(stores)]
-async fn a_suspected_master_and_disagreeing_sentinels_are_reported() {
+async fn disagreeing_sentinels_are_reported() {
     let group = ReplicatedGroup::start().await;
     let report = diagnosis(&group.url()).await;
-    for id in ["master-suspected", "sentinels-disagree"] {
-        assert_eq!(severity(&report, id), None, "{report:?}");
-    }
+    assert_eq!(severity(&report, "sentinels-disagree"), None, "{report:?}");
     let odd = &group.sentinels()[2];
     let sentinel_command = |words: &[&str]| redis::cmd("SENTINEL").arg(words).to_owned();
-
-    // This sentinel logs in as a user who may not PING. Its vote alone causes no failover.
-    let mute = redis::cmd("ACL")
-        .arg(&["SETUSER", "mute", "on", ">hunter2", "-@all", "+auth"])
-        .to_owned();
-    let _: () = group.nodes()[0].query(&mute).await;
-    for (name, value) in [
-        ("down-after-milliseconds", "100"),
-        ("auth-user", "mute"),
-        ("auth-pass", "hunter2"),
-    ] {
-        let _: () = odd.query(&sentinel_command(&["SET", MASTER_NAME, name, value])).await;
-    }
-    wait_until("a suspected master", Duration::from_secs(20), async || {
-        let report = diagnosis(&group.url()).await;
-        match severity(&report, "master-suspected") {
-            Some(Severity::Warning) => Ok(()),
-            _ => Err(report),
-        }
-    })
-    .await;
 
     let _: () = odd.query(&sentinel_command(&["REMOVE", MASTER_NAME])).await;
     let another = group.nodes()[1].address();
