@@ -12,42 +12,24 @@ use crate::doctor::report::Severity::{Serious, Warning};
 use crate::doctor::report::{Findings, counted};
 use crate::error::Error;
 
-/// What the seed nodes report about their cluster.
-struct ClusterSurvey {
-    masters: Vec<RedisConfig>,
-    unassigned_slots: usize,
-    /// The addresses of the seeds that returned no slot map.
-    silent: Vec<String>,
-}
-
-impl ClusterSurvey {
-    /// Queries all seeds concurrently. One reply is enough.
-    async fn of(seeds: &[RedisConfig]) -> Result<Self, Error> {
-        let maps = join_all(seeds.iter().map(SlotMap::read)).await;
-        let (mut found, mut silent) = (Err(invalid("a cluster needs at least one node")), Vec::new());
-        for (seed, map) in seeds.iter().zip(maps) {
-            silent.extend(map.is_err().then(|| seed.server()));
-            found = found.or(map.map(|map| (seed, map)));
-        }
-        let (seed, map) = found?;
-        Ok(Self {
-            masters: map.masters_like(seed),
-            unassigned_slots: (0..SLOTS).filter(|slot| map.master_of(*slot).is_none()).count(),
-            silent,
-        })
-    }
-}
-
 /// Returns the diagnosis of the whole cluster, followed by those of its masters. One reachable seed is enough.
 pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Diagnosed, Error> {
-    let survey = ClusterSurvey::of(seeds).await?;
-    let masters = survey.masters.len();
+    let maps = join_all(seeds.iter().map(SlotMap::read)).await;
+    let mut found = Err(invalid("a cluster needs at least one node"));
+    let mut silent = Vec::new();
+    for (seed, map) in seeds.iter().zip(maps) {
+        silent.extend(map.is_err().then(|| seed.server()));
+        found = found.or(map.map(|map| (seed, map)));
+    }
+    let (seed, map) = found?;
+    let masters = map.masters_like(seed);
     let of_whole = |servers: &str, reached: &[ServerFacts]| {
-        let (server, size) = (format!("cluster of {servers}"), counted(masters as u64, "master"));
-        let guarantee = guarantee::of_cluster(reached, masters);
-        Diagnosis::new(server, size, Some(guarantee), check_cluster(&survey, reached))
+        let server = format!("cluster of {servers}");
+        let size = counted(masters.len() as u64, "master");
+        let guarantee = guarantee::of_cluster(reached, masters.len());
+        Diagnosis::new(server, size, Some(guarantee), check_cluster(&map, &silent, reached))
     };
-    Ok(diagnose_masters(&survey.masters, report_unreachable, of_whole).await)
+    Ok(diagnose_masters(&masters, report_unreachable, of_whole).await)
 }
 
 fn report_unreachable(error: &str, out: &mut Findings) {
@@ -59,11 +41,12 @@ fn report_unreachable(error: &str, out: &mut Findings) {
         );
 }
 
-fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {
+/// `silent` has the addresses of the seeds that returned no slot map.
+fn check_cluster(map: &SlotMap, silent: &[String], reached: &[ServerFacts]) -> Findings {
     let mut out = Findings::default();
     let count = |applies: fn(&&ServerFacts) -> bool| reached.iter().filter(applies).count() as u64;
-    if survey.unassigned_slots > 0 {
-        let found = format!("{} of 16384 slots have no master", survey.unassigned_slots);
+    if let unassigned @ 1.. = (0..SLOTS).filter(|slot| map.master_of(*slot).is_none()).count() {
+        let found = format!("{unassigned} of 16384 slots have no master");
         out.add(Serious, "slots-without-master", &found)
             .why("Locks whose names hash to these slots are unavailable.")
             .remedy("Wait for the longest lease, and then assign the slots to masters (redis-cli --cluster fix).");
@@ -86,8 +69,8 @@ fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {
             .why("If such a master fails, the locks of its shard are unavailable until it returns.")
             .remedy("Give each master a replica.");
     }
-    if !survey.silent.is_empty() {
-        let found = format!("these nodes in the URL do not reply: {}", survey.silent.join(", "));
+    if !silent.is_empty() {
+        let found = format!("these nodes in the URL do not reply: {}", silent.join(", "));
         out.add(Warning, "nodes-silent", &found)
             .why("If the other listed nodes fail too, a new client cannot find the cluster.")
             .remedy("List reachable nodes in the URL.");
