@@ -133,7 +133,7 @@ mod tests {
 
     #[test(paused)]
     async fn a_lasting_refusal_is_not_retried() {
-        let denied = StepError::none(Cause::Refused(Refusal::Permission, String::new()));
+        let denied = StepError::refused(Refusal::Permission, String::new());
         assert_eq!(attempts(&[Some(denied), None]).await, [(0, 0), (1, 0), (1, 500)]);
     }
 }

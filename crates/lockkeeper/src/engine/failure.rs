@@ -74,7 +74,7 @@ pub(crate) struct NoQuorum {
 }
 
 impl StepError {
-    pub(crate) fn none(cause: Cause) -> Self {
+    pub(crate) const fn none(cause: Cause) -> Self {
         Self {
             cause,
             effect: Effect::None,
@@ -91,6 +91,16 @@ impl StepError {
     /// The error for a request that was never sent, because there was no usable connection.
     pub(crate) fn not_sent(reason: impl Into<String>) -> Self {
         Self::none(Cause::Unreachable(reason.into()))
+    }
+
+    /// A refusal of a request that has had no effect.
+    pub(crate) const fn refused(refusal: Refusal, detail: String) -> Self {
+        Self::none(Cause::Refused(refusal, detail))
+    }
+
+    /// A request that `server` has not answered. It may have run.
+    pub(crate) fn no_answer(server: impl Display, silence: Duration) -> Self {
+        Self::possible(Cause::no_reply("answer", server, silence))
     }
 
     /// The error for a step that the object does not have. The services never request such a step.

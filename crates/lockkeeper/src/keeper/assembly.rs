@@ -10,7 +10,7 @@ use super::{Keeper, KeeperBuilder};
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
 use crate::connect::url::{invalid, missing_feature, store_of};
-use crate::engine::Engine;
+use crate::engine::{Engine, StepError};
 use crate::error::Error;
 use crate::service::Core;
 use crate::service::executor::Executor;
@@ -61,12 +61,8 @@ impl Keeper {
 }
 
 fn keeper_thread() -> Result<Executor, Error> {
-    Executor::thread().map_err(|error| Error::Unreachable {
-        doing: "starting the keeper's thread",
-        name: None,
-        detail: error.to_string(),
-        effect: crate::error::Effect::None,
-    })
+    Executor::thread()
+        .map_err(|error| StepError::not_sent(error.to_string()).into_nameless_error("starting the keeper's thread"))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::backend::recipes::keys::{FAIR_QUEUE_PREFIX, name_of};
 use crate::backend::recipes::stored::is_cooldown_marker;
 use crate::base::owner::{MAX_PLAIN_BYTES, is_own_id, may_be_plain};
 use crate::base::pattern::Pattern;
-use crate::engine::{Cause, Cursor, Page, StepError};
+use crate::engine::{Cursor, Page, StepError};
 use crate::error::Refusal;
 
 /// The `COUNT` of one `SCAN`. It is small because the server serves no other client meanwhile.
@@ -130,7 +130,7 @@ async fn run_pipeline(connection: &Connection, commands: &Pipeline, until: Insta
 /// The error that ends a scan after a failover. Continuing on the new master could miss keys.
 pub(super) fn master_replaced() -> StepError {
     let detail = "a master was replaced while its keys were being listed; list them again";
-    StepError::none(Cause::Refused(Refusal::NotReady, detail.to_owned()))
+    StepError::refused(Refusal::NotReady, detail.to_owned())
 }
 
 /// Parses a `SCAN` reply. Keys that are not UTF-8 cannot be names, and are skipped.

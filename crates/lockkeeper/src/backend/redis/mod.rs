@@ -198,7 +198,7 @@ impl RedisEngine {
             "confirmation by replicas needs a single server, but {} spreads its keys over several; connect without it",
             config.server()
         );
-        Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)))
+        Err(StepError::refused(Refusal::Unsupported, detail))
     }
 
     /// Logs a warning if a partitioned master would keep granting locks after a failover.

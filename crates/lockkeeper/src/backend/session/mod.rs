@@ -67,7 +67,7 @@ use crate::base::random::HashMap;
 use crate::base::task;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
+    Acquire, Acquired, Answer, Channel, Cursor, Engine, Lane, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
     ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture,
     Subscription, Support, Target, Topic, peek_in_batches,
 };
@@ -162,13 +162,7 @@ impl SessionEngine {
     /// Waits for a reply, at most for `limit`. The caller needs no runtime.
     fn within<'a, T: 'a>(&'a self, limit: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
         let _context = self.runtime.enter();
-        let no_reply = move |_| {
-            Err(StepError::possible(Cause::no_reply(
-                "answer",
-                self.config.servers(),
-                limit,
-            )))
-        };
+        let no_reply = move |_| Err(StepError::no_answer(self.config.servers(), limit));
         timeout(limit, reply).unwrap_or_else(no_reply).boxed()
     }
 

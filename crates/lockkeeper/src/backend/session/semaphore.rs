@@ -17,7 +17,7 @@ use crate::backend::recipes::store::signed;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Action, Busy, Cause, Inspection, Operation, Outcome, StepError};
+use crate::engine::{Action, Busy, Inspection, Operation, Outcome, StepError};
 use crate::error::{Effect, Refusal};
 
 /// The most transactions for one acquire. The largest hold needs a third of them, and lost races need the rest.
@@ -226,7 +226,7 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
         (Action::AddPermits { permits, if_there }, record) if total.is_some() || !if_there => {
             let total = total.unwrap_or(0) + permits;
             if total.unsigned_abs() >= Token::LIMIT {
-                return Err(StepError::none(Cause::Refused(Refusal::Other, OUT_OF_RANGE.to_owned())));
+                return Err(StepError::refused(Refusal::Other, OUT_OF_RANGE.to_owned()));
             }
             set_total(record, total);
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
 use crate::backend::recipes::store::{Now, Store, Value, signed};
 use crate::backend::recipes::stored::{LeasedPermits, NEVER, NUMBER_LIMIT};
-use crate::engine::{Action, Cause, Holder, Operation, Outcome, StepError, Target};
+use crate::engine::{Action, Holder, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 
 pub(crate) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
@@ -90,7 +90,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
         }
         Action::AddPermits { permits, if_there } if available.is_some() || !if_there => {
             if (available.unwrap_or(0) + permits).unsigned_abs() >= NUMBER_LIMIT {
-                return Err(StepError::none(Cause::Refused(Refusal::Other, OUT_OF_RANGE.to_owned())));
+                return Err(StepError::refused(Refusal::Other, OUT_OF_RANGE.to_owned()));
             }
             permits
         }

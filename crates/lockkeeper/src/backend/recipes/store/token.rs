@@ -13,7 +13,7 @@
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Cause, FENCED_MUTEX, StepError, Target};
+use crate::engine::{Acquire, Acquired, FENCED_MUTEX, StepError, Target};
 use crate::error::Refusal;
 
 /// The member of the clock key whose score is the mark. No name is empty.
@@ -188,7 +188,7 @@ fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, Ste
 }
 
 fn exhausted() -> StepError {
-    StepError::none(Cause::Refused(Refusal::TokenExhausted, TOKENS_EXHAUSTED.to_owned()))
+    StepError::refused(Refusal::TokenExhausted, TOKENS_EXHAUSTED.to_owned())
 }
 
 impl From<GrantRecord> for Acquired {

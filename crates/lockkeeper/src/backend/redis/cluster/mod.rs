@@ -98,7 +98,7 @@ fn renewal_error(answer: &Answer) -> Option<&StepError> {
 }
 
 fn not_ready(detail: String) -> StepError {
-    StepError::none(Cause::Refused(Refusal::NotReady, detail))
+    StepError::refused(Refusal::NotReady, detail)
 }
 
 /// A record lives on the master of its own slot. A process may be connected to any master.

@@ -152,8 +152,7 @@ impl Connection {
         reply: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, StepError> {
         let began = Instant::now();
-        let timed_out =
-            |_| StepError::possible(Cause::no_reply("answer", self.server.config.server(), began.elapsed()));
+        let timed_out = |_| StepError::no_answer(self.server.config.server(), began.elapsed());
         timeout_at(until, reply).await.map_err(timed_out)?
     }
 
@@ -244,5 +243,5 @@ fn not_loaded(script: &Script) -> StepError {
          run \"lockkeeper scripts load\" after each restart and failover",
         script.name()
     );
-    StepError::none(Cause::Refused(Refusal::ScriptMissing, message))
+    StepError::refused(Refusal::ScriptMissing, message)
 }

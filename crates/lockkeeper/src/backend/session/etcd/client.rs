@@ -157,7 +157,7 @@ impl EtcdClient {
             result = requests => result,
             cause = connection.retired() => Err(StepError::possible(cause)),
             () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
-            () = sleep(limit) => Err(StepError::possible(Cause::no_reply("answer", &connection.address, limit))),
+            () = sleep(limit) => Err(StepError::no_answer( &connection.address, limit)),
         };
         self.reply_pace.note_if_longer(sent.elapsed());
         if let Err(error) = &result

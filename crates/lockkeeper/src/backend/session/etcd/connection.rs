@@ -96,7 +96,7 @@ impl MemberConnection {
                 let why = "this is etcd's gRPC proxy, which merges keep-alives, so its replies cannot prove that a \
                            lock is still held; name the members in the URL, or use a TCP proxy such as etcd gateway";
                 let detail = format!("{}: {why}", self.address);
-                Err(StepError::none(Cause::Refused(Refusal::Other, detail)))
+                Err(StepError::refused(Refusal::Other, detail))
             }
             _ => Ok(()),
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::connection::PostgresConnection;
 use super::copy::{TableCopy, copy_tables};
-use super::error::{malformed_reply, no_answer, within};
+use super::error::{malformed_reply, within};
 use super::pool::{ConnectionPool, PooledConnection, random_id};
 use super::procedure::ProcedureCall;
 use super::schema::admit;
@@ -224,7 +224,7 @@ impl CallQueue {
         let reply = within(limit, &connection.server, call.run(connection, self.lane)).await?;
         if matches!(self.kind, CallKind::Heartbeat(_)) {
             let confirmed = timeout(limit, search.confirm(connection)).await;
-            confirmed.map_err(|_| no_answer(&connection.server, limit))?;
+            confirmed.map_err(|_| StepError::no_answer(&connection.server, limit))?;
             pooled.has_confirmed = true;
         }
         Ok(reply)

@@ -174,10 +174,7 @@ impl PostgresConnection {
             self.started = started;
             return Ok(());
         };
-        Err(StepError::none(Cause::Refused(
-            refusal,
-            format!("{}: {why}", self.server),
-        )))
+        Err(StepError::refused(refusal, format!("{}: {why}", self.server)))
     }
 
     pub(super) fn is_closed(&self) -> bool {

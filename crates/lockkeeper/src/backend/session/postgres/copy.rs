@@ -56,7 +56,7 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     // The driver sends COPY as a prepared statement, which crashes the serving process of Pgpool-II 4.3.
     if connection.is_pgpool().await? {
         let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
-        return Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)));
+        return Err(StepError::refused(Refusal::Unsupported, detail));
     }
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     // With row security off, a policy that could hide a holder is an error.

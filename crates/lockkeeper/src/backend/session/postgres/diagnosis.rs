@@ -10,7 +10,7 @@ use super::listen::open_listener;
 use super::schema::{SchemaFacts, SchemaUse};
 use super::{PostgresConfig, PostgresServers};
 use crate::connect::HostSearch;
-use crate::engine::{Cause, StepError};
+use crate::engine::StepError;
 use crate::error::Refusal;
 use crate::postgres::survey;
 
@@ -48,7 +48,7 @@ impl PostgresServers {
             let facts = facts.await?;
             if facts.distrust.is_none() && !(facts.is_current() && facts.may_write) {
                 let detail = format!("{}: {}", connection.server, rights_advice(self.config()));
-                return Err(StepError::none(Cause::Refused(Refusal::Permission, detail)));
+                return Err(StepError::refused(Refusal::Permission, detail));
             }
             facts.allow(SchemaUse::Change, &connection.server)
         };

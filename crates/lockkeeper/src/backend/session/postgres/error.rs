@@ -11,7 +11,7 @@ use tokio_postgres::error::{DbError, SqlState};
 use super::config::PostgresConfig;
 use crate::connect::TlsSettings;
 use crate::engine::{Cause, StepError};
-use crate::error::{Effect, Refusal, TlsFault};
+use crate::error::{Refusal, TlsFault};
 use crate::postgres::{grants, reading_grants};
 
 /// Converts the failure of a request to `server`, or of connecting to it.
@@ -29,12 +29,7 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     }
     let innermost = successors(error.source(), |&error| error.source()).last();
     let text = innermost.map_or_else(|| error.to_string(), ToString::to_string);
-    let denied = |advice| {
-        StepError::none(Cause::Refused(
-            Refusal::Permission,
-            format!("{server}: {text}; {advice}"),
-        ))
-    };
+    let denied = |advice| StepError::refused(Refusal::Permission, format!("{server}: {text}; {advice}"));
     match &*text {
         "password missing" => denied("put it into the URL, or set PGPASSWORD"),
         "server does not support TLS" => {
@@ -61,7 +56,7 @@ pub(super) fn to_reading_error(config: &PostgresConfig, server: &str, error: &to
         reading_grants(schema, &role),
         grants(schema, &role)
     );
-    StepError::none(Cause::Refused(Refusal::Permission, detail))
+    StepError::refused(Refusal::Permission, detail)
 }
 
 /// Row level security has the same error code.
@@ -158,29 +153,19 @@ pub(crate) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
 /// The error for the reply `"gone"`.
 pub(super) fn session_gone() -> StepError {
     let detail = "the session has expired; the next request opens a new one";
-    StepError::none(Cause::Refused(Refusal::NotReady, detail.to_owned()))
+    StepError::refused(Refusal::NotReady, detail.to_owned())
 }
 
 /// The error for the reply `"settled"`: the request is of a generation that has ended.
-pub(super) const SETTLED: StepError = StepError {
-    cause: Cause::Late,
-    effect: Effect::None,
-};
+pub(super) const SETTLED: StepError = StepError::none(Cause::Late);
 
 /// The error of a read that must not use the schema's procedures. Its caller copies the tables instead.
-pub(super) const MUST_COPY: StepError = StepError {
-    cause: Cause::Refused(Refusal::Permission, String::new()),
-    effect: Effect::None,
-};
-
-pub(super) fn no_answer(server: &str, limit: Duration) -> StepError {
-    StepError::possible(Cause::no_reply("answer", server, limit))
-}
+pub(super) const MUST_COPY: StepError = StepError::refused(Refusal::Permission, String::new());
 
 pub(super) async fn within<T>(
     limit: Duration,
     server: &str,
     reply: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    (timeout(limit, reply).await).unwrap_or_else(|_| Err(no_answer(server, limit)))
+    (timeout(limit, reply).await).unwrap_or_else(|_| Err(StepError::no_answer(server, limit)))
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::connection::PostgresConnection;
 use super::error::{MUST_COPY, malformed_reply, session_gone, within};
-use crate::engine::{Cause, StepError};
+use crate::engine::StepError;
 use crate::error::Refusal;
 use crate::postgres::{MIGRATIONS, schema, survey};
 
@@ -50,7 +50,7 @@ impl SchemaFacts {
                     "{server}: the schema {name} serves only clients of version {oldest} or later, and this one has \
                      version {VERSION}; upgrade Lockkeeper"
                 );
-                Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)))
+                Err(StepError::refused(Refusal::Unsupported, detail))
             }
             _ => Ok(facts),
         }
@@ -64,10 +64,7 @@ impl SchemaFacts {
         match (purpose, &self.distrust) {
             (SchemaUse::Look, _) if self.is_current() && self.may_write && self.risk.is_none() => Ok(()),
             (SchemaUse::Look, _) => Err(MUST_COPY),
-            (_, Some(why)) => Err(StepError::none(Cause::Refused(
-                Refusal::Permission,
-                format!("{server}: {why}"),
-            ))),
+            (_, Some(why)) => Err(StepError::refused(Refusal::Permission, format!("{server}: {why}"))),
             (_, None) if self.is_current() => Ok(()),
             // The schema was dropped, and all sessions with it.
             (_, None) => Err(session_gone()),

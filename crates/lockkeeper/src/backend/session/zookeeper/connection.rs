@@ -32,7 +32,7 @@ use crate::base::lock;
 use crate::base::random::HashMap;
 use crate::base::task;
 use crate::connect::ServerStream;
-use crate::engine::{Cause, SessionProof, StepError};
+use crate::engine::{SessionProof, StepError};
 
 /// Further calls wait in the client. A session has only one connection, so a heartbeat waits for those in flight.
 const MAX_IN_FLIGHT: usize = 64;
@@ -257,11 +257,7 @@ impl ZooKeeperConnection {
                 // Replies arrive in order, so the member is still working on earlier requests.
                 Err(_) if lock(&self.traffic).last_reply > since => since = lock(&self.traffic).last_reply,
                 Err(_) => {
-                    break Err(StepError::possible(Cause::no_reply(
-                        "answer",
-                        &self.terms.address,
-                        limit,
-                    )));
+                    break Err(StepError::no_answer(&self.terms.address, limit));
                 }
             }
         };

@@ -34,7 +34,7 @@ pub(super) fn step_error(error: &DriverError, address: &str) -> StepError {
         DriverError::Throttled => (Refusal::NotReady, "retry later"),
         DriverError::QuotaExceeded => (Refusal::Other, "raise the quota with setquota"),
         DriverError::BadArguments(text) if **text == SESSION_FULL => {
-            return StepError::none(Cause::Refused(Refusal::SessionFull, SESSION_FULL.to_owned()));
+            return StepError::refused(Refusal::SessionFull, SESSION_FULL.to_owned());
         }
         DriverError::BadArguments(_) => (Refusal::Other, "use fewer or shorter names, or fewer permits"),
         DriverError::NoChildrenForEphemerals
@@ -51,5 +51,5 @@ pub(super) fn step_error(error: &DriverError, address: &str) -> StepError {
         }
         _ => return StepError::possible(Cause::Unreachable(format!("{address}: {error}"))),
     };
-    StepError::none(Cause::Refused(refusal, format!("{error}: {remedy}")))
+    StepError::refused(refusal, format!("{error}: {remedy}"))
 }

@@ -155,7 +155,7 @@ impl ZooKeeperEnsemble {
             return Ok(None);
         }
         let why = "a password needs a user; write user@ before the hosts";
-        let user = user.ok_or_else(|| StepError::none(Cause::Refused(Refusal::Permission, why.to_owned())))?;
+        let user = user.ok_or_else(|| StepError::refused(Refusal::Permission, why.to_owned()))?;
         Ok(Some(format!("{user}:{}", password.unwrap_or_default())))
     }
 
@@ -208,5 +208,5 @@ fn check_timeout(granted: Duration, tick: Duration) -> Result<(), StepError> {
         "a session of {granted:?} is too short for a tick of {tick:?}: set tick= in the URL to the servers' tickTime, \
          or raise their maxSessionTimeout to {WANTED_TICKS} ticks"
     );
-    Err(StepError::none(Cause::Refused(Refusal::Other, why)))
+    Err(StepError::refused(Refusal::Other, why))
 }

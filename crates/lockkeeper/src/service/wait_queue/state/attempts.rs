@@ -8,7 +8,7 @@ use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
 use crate::base::limits::{Patience, RETRY_WINDOW};
-use crate::engine::{Busy, Cause, MAX_YIELD_US, Notice, Seen, StepError};
+use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::{Effect, Error};
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Grant, Request};
@@ -162,7 +162,7 @@ impl QueueState {
                 releasing.or(self.dispatcher.asks_since)?
             }
         };
-        let silent = StepError::possible(Cause::no_reply("answer", &settings.servers, Duration::ZERO));
+        let silent = StepError::no_answer(&settings.servers, Duration::ZERO);
         Some(FailureStreak::of(silent, since, Moment::ZERO))
     }
 
