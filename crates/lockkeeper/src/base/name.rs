@@ -109,17 +109,11 @@ impl Name {
     /// `start:{stored}`, or `start:stored` if the stored name has its own hash tag.
     pub(crate) fn prefixed(&self, start: &str) -> String {
         // Each new handle builds several keys, and `format!` would take four times as long.
-        let mut key = String::with_capacity(start.len() + self.stored.len() + 3);
-        key.push_str(start);
-        key.push(':');
         if self.has_tag() {
-            key.push_str(&self.stored);
+            [start, ":", &self.stored].concat()
         } else {
-            key.push('{');
-            key.push_str(&self.stored);
-            key.push('}');
+            [start, ":{", &self.stored, "}"].concat()
         }
-        key
     }
 
     /// `{stored}:suffix`, or `stored:suffix` if the stored name has its own hash tag.
@@ -142,7 +136,12 @@ fn check_name(text: &str) -> Result<(), Error> {
         return Err(Error::invalid(InvalidInput::Name, "it is empty"));
     }
     Error::check_length(InvalidInput::Name, text, MAX_NAME_BYTES)?;
-    check_braces(text)
+    if !braces_keep_one_slot(text) {
+        let why = "its braces are not a valid hash tag as in {orders}:42, so a cluster would put its helper keys in \
+                   another slot";
+        return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
+    }
+    Ok(())
 }
 
 /// Checks that an object under this key cannot touch the helper keys of another name.
@@ -172,15 +171,6 @@ fn check_start(what: InvalidInput, text: &str) -> Result<(), Error> {
     if start.starts_with("lockkeeper_") && start.ends_with(':') || REDISSON_HELPERS.contains(&start) {
         let why = format!("keys that start with {start:?} are reserved for the helper keys of other names");
         return Err(Error::invalid(what, format!("{why}; {RENAME}")));
-    }
-    Ok(())
-}
-
-fn check_braces(text: &str) -> Result<(), Error> {
-    if !braces_keep_one_slot(text) {
-        let why = "its braces are not a valid hash tag as in {orders}:42, so a cluster would put its helper keys in \
-                   another slot";
-        return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())
 }
