@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use prost::Message;
 
 use super::connection::MemberConnection;
-use super::messages::{ResponseHeader, Rpc};
+use super::messages::{ResponseHeader, Rpc, rpcs};
 use super::status::has_no_leader;
 use crate::backend::session::config::SessionConfig;
 use crate::connect::HostSearch;
@@ -40,14 +40,9 @@ impl StatusResponse {
     }
 }
 
-impl Rpc for StatusRequest {
-    type Response = StatusResponse;
-    const PATH: &'static str = "/etcdserverpb.Maintenance/Status";
-}
-
-impl Rpc for MemberListRequest {
-    type Response = MemberListResponse;
-    const PATH: &'static str = "/etcdserverpb.Cluster/MemberList";
+rpcs! {
+    "Maintenance/Status": StatusRequest => StatusResponse,
+    "Cluster/MemberList": MemberListRequest => MemberListResponse,
 }
 
 #[derive(Clone, Message)]

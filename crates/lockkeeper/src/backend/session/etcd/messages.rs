@@ -18,6 +18,7 @@ macro_rules! rpcs {
         })*
     };
 }
+pub(super) use rpcs;
 
 rpcs! {
     "KV/Range": RangeRequest => RangeResponse,
