@@ -9,6 +9,7 @@ use crate::backend::redis::Deployment;
 use crate::backend::session::postgres::PostgresConfig;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
+use crate::connect::ConnectOptions;
 use crate::connect::url::{missing_feature, store_of, without_passwords};
 use crate::error::Error;
 
@@ -37,25 +38,21 @@ impl StoreUrl {
     /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature. The error quotes no password.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let store = store_of(url)?;
-        let round_trip_limit = match store {
+        let options: ConnectOptions = match store {
             #[cfg(feature = "redis")]
-            "redis" => Ok(Deployment::from_url(url)?.nodes()[0].options.round_trip_limit()),
+            "redis" => Ok(Deployment::from_url(url)?.nodes()[0].options.clone()),
             #[cfg(feature = "etcd")]
-            "etcd" => Ok(SessionConfig::from_url(url, &UrlSyntax::ETCD)?
-                .options
-                .round_trip_limit()),
+            "etcd" => Ok(SessionConfig::from_url(url, &UrlSyntax::ETCD)?.options),
             #[cfg(feature = "zookeeper")]
-            "zookeeper" => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?
-                .options
-                .round_trip_limit()),
+            "zookeeper" => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?.options),
             #[cfg(feature = "postgres")]
-            "postgres" => Ok(PostgresConfig::from_url(url)?.session.options.round_trip_limit()),
+            "postgres" => Ok(PostgresConfig::from_url(url)?.session.options),
             store => Err(missing_feature(store)),
         }?;
         Ok(Self {
             text: url.trim().trim_end_matches('#').to_owned(),
             store,
-            round_trip_limit,
+            round_trip_limit: options.round_trip_limit(),
         })
     }
 
