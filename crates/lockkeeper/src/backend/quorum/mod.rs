@@ -50,6 +50,9 @@ const CONNECT_GRACE: Duration = Duration::from_millis(50);
 
 const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
 
+/// Why a quorum stores no other object. A node that was unreachable would keep an old queue, count or term.
+const ONLY_MUTEXES: &str = "its state would have to be the same on all nodes; use an ordinary mutex, or one server";
+
 /// Keeps the state on several independent masters.
 pub(crate) struct QuorumEngine {
     quorum: Arc<Quorum>,
@@ -210,36 +213,6 @@ fn perform(
     })
 }
 
-/// Why a quorum cannot store an object, if it cannot.
-fn refusal(kind: ObjectKind) -> Option<&'static str> {
-    Some(match kind {
-        ObjectKind::Mutex => return None,
-        ObjectKind::FencedMutex => {
-            "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise"
-        }
-        ObjectKind::FairMutex => {
-            "its queue would have to be the same on all nodes; use an ordinary mutex, or one server"
-        }
-        ObjectKind::JobLock => "its cooldown would have to end at one moment on all nodes; use one server",
-        ObjectKind::RwLock => {
-            "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server"
-        }
-        ObjectKind::Semaphore | ObjectKind::CountingSemaphore => {
-            "callers with different majorities could together hold more than its permits; use one server"
-        }
-        ObjectKind::Election => {
-            "its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"
-        }
-        ObjectKind::Latch => {
-            "a node that was unreachable would keep an old count, so majorities could disagree; use one server"
-        }
-        ObjectKind::Barrier => {
-            "a node that was unreachable would keep an old round, so majorities could disagree; use one server"
-        }
-        _ => "it needs a single master; use an ordinary mutex, or one server",
-    })
-}
-
 impl Engine for QuorumEngine {
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.quorum.clock
@@ -297,7 +270,7 @@ impl Engine for QuorumEngine {
 
     fn support(&self, target: &Target) -> Support {
         Support {
-            refusal: refusal(target.spec.kind),
+            refusal: (target.spec.kind != ObjectKind::Mutex).then_some(ONLY_MUTEXES),
             hands_off_remotely: false,
             ..Support::of(target.spec)
         }

@@ -19,26 +19,23 @@ async fn unsupported_objects_are_refused_before_anything_is_sent() {
         assert!(matches!(mutex.try_lock().await, Err(Error::Unsupported { .. })));
     }
     let error = keeper.fair_mutex("a").lock().await.unwrap_err().to_string();
-    assert!(error.contains("queue would have to be the same"), "{error}");
+    assert!(error.contains("would have to be the same"), "{error}");
     let latch = keeper.latch("a");
     assert!(matches!(latch.try_set_count(3).await, Err(Error::Unsupported { .. })));
     assert!(matches!(latch.count().await, Err(Error::Unsupported { .. })));
-    fn refused<T: std::fmt::Debug>(outcome: Result<T, Error>, why: &str) {
+    fn refused<T: std::fmt::Debug>(outcome: Result<T, Error>) {
         let error = outcome.unwrap_err();
         assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
-        assert!(error.to_string().contains(why), "{error}");
+        assert!(error.to_string().contains("or one server"), "{error}");
     }
-    refused(keeper.semaphore("a").try_acquire().await, "more than its permits");
-    refused(
-        keeper.counting_semaphore("a").try_acquire(1).await,
-        "more than its permits",
-    );
-    refused(keeper.rwlock("a").try_read().await, "turns of its readers");
-    refused(keeper.rwlock("a").try_write().await, "turns of its readers");
-    refused(keeper.election("a").try_campaign().await, "numbered alike");
-    refused(keeper.latch("a").count().await, "old count");
-    refused(keeper.barrier("a", 2).waiting().await, "old round");
-    refused(keeper.barrier("a", 2).wait().await, "old round");
+    refused(keeper.semaphore("a").try_acquire().await);
+    refused(keeper.counting_semaphore("a").try_acquire(1).await);
+    refused(keeper.rwlock("a").try_read().await);
+    refused(keeper.rwlock("a").try_write().await);
+    refused(keeper.election("a").try_campaign().await);
+    refused(keeper.latch("a").count().await);
+    refused(keeper.barrier("a", 2).waiting().await);
+    refused(keeper.barrier("a", 2).wait().await);
     assert_eq!(keeper.round_trips(), sent);
     assert!(
         bed.servers[0]
