@@ -95,15 +95,11 @@ impl Deployment {
 
     /// Refuses `quarantine=` outside a quorum, where ignoring it would drop a protection that the user expects.
     fn without_stray_quarantine(mut self) -> Result<Self, Error> {
-        let advice = match &self {
-            Self::Quorum(_) => return Ok(self),
-            Self::One(node) if !node.has_sentinels() => {
-                "to keep locks across a restart, set appendonly yes and appendfsync always on the server"
-            }
-            _ => "to keep locks across a failover, set replicas= to the number of replicas of a master",
-        };
-        if self.nodes().iter().any(|node| node.quorum_quarantine.is_some()) {
-            return Err(invalid(format!("quarantine is only for a quorum; {advice}")));
+        if !matches!(self, Self::Quorum(_)) && self.nodes().iter().any(|node| node.quorum_quarantine.is_some()) {
+            return Err(invalid(
+                "quarantine is only for a quorum; to keep locks across a restart, set appendonly yes and appendfsync \
+                 always on the server, and across a failover, set replicas= to the number of a master's replicas",
+            ));
         }
         Ok(self)
     }
