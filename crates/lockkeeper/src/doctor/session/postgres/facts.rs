@@ -36,8 +36,6 @@ pub(super) struct PostgresFacts {
     pub(super) has_absent_subscriber: bool,
     /// The publications that include a lock table, or would once it exists.
     pub(super) publications: Vec<String>,
-    /// The planner's estimate, which is -1 before the first vacuum.
-    pub(super) fence_rows: Option<i64>,
     pub(super) missing_rights: Vec<String>,
     pub(super) may_fence: Option<bool>,
     /// A table that this role may write, and that is not Lockkeeper's.

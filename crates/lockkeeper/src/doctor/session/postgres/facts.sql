@@ -66,7 +66,6 @@ SELECT json_build_object(
         FROM pg_depend JOIN ours ON ours.oid = refobjid
         WHERE refclassid = 'pg_namespace'::regclass AND classid = to_regclass('pg_publication_namespace')
         ORDER BY 1),
-    'fence_rows', (SELECT reltuples::bigint FROM pg_class JOIN ours ON ours.oid = relnamespace WHERE relname = 'fence'),
     'missing_rights', ARRAY(
         SELECT 'USAGE on the schema' FROM ours WHERE NOT has_schema_privilege(oid, 'USAGE')
         UNION ALL SELECT 'CREATE, as the schema is missing' WHERE NOT EXISTS (SELECT FROM lock_tables)

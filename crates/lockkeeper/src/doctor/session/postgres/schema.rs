@@ -8,9 +8,6 @@ use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// This many rows take about 15 MB.
-const MANY_FENCE_ROWS: i64 = 100_000;
-
 pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
     check_rights(config, facts, out);
     check_publications(facts, out);
@@ -20,11 +17,6 @@ pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Fi
         out.add(facts.schema_versions.map_or(Warning, |_| Note), "other-schemas", &found)
             .why("Clients exclude each other only if they use the same schema.")
             .remedy("Check that all clients that share a lock have the same lockkeeper-schema in their URL.");
-    }
-    if let Some(rows @ MANY_FENCE_ROWS..) = facts.fence_rows {
-        out.add(Note, "large-fence", &format!("the table fence has about {rows} rows"))
-            .why("It keeps a row for each name that was ever fenced.")
-            .remedy("Let the schema's owner run SELECT lockkeeper.prune_fence('30 days') regularly.");
     }
 }
 

@@ -207,7 +207,6 @@ async fn it_reports_what_an_administrator_should_change() {
     let changes = format!(
         "CREATE USER {role} CONNECTION LIMIT 3; ALTER USER {role} SET log_min_duration_statement = 0;
         GRANT CREATE ON SCHEMA {role} TO PUBLIC; ALTER TABLE lockkeeper.entry ENABLE ROW LEVEL SECURITY;
-        UPDATE pg_class SET reltuples = 200000 WHERE oid = 'lockkeeper.fence'::regclass;
         CREATE FUNCTION lockkeeper.version_12() RETURNS integer LANGUAGE sql RETURN 12"
     );
     site.sql(&changes).await;
@@ -216,7 +215,6 @@ async fn it_reports_what_an_administrator_should_change() {
     assert_found(&diagnoses, "log-volume", "log_min_duration_statement = 0");
     assert_found(&diagnoses, "foreign-code", "any role");
     assert_found(&diagnoses, "row-security", "entry");
-    assert_found(&diagnoses, "large-fence", "200000 rows");
     assert!(
         diagnoses[0].version.contains("schema version 12 (oldest client: 1)"),
         "{diagnoses:#?}"
