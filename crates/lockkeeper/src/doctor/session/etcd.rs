@@ -7,8 +7,6 @@ use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Findings, parse_version};
 use crate::engine::StepError;
 
-const UPDATE: &str = "Update to etcd 3.5.23, 3.6.5 or a later release.";
-
 pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<MemberFacts, StepError> {
     let mut facts = MemberFacts::new("etcd", "P9");
     let Some(replies) = member::query(config, index).await? else {
@@ -49,13 +47,7 @@ fn check_version(version: &str, out: &mut Findings) {
         let found = format!("etcd {version} has known faults in its leases");
         out.add(Warning, "known-faults", &found)
             .why("It can confirm the renewal of a lease that it has just revoked, which allows two holders.")
-            .remedy(UPDATE);
-    }
-    if numbers < (3, 5, 0) {
-        let found = format!("the series of etcd {version} has ended");
-        out.add(Warning, "end-of-life", &found)
-            .why("Its faults and vulnerabilities are no longer fixed.")
-            .remedy(UPDATE);
+            .remedy("Update to etcd 3.5.23, 3.6.5 or a later release.");
     }
 }
 
@@ -64,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faulty_and_ended_versions_are_recognised() {
+    fn faulty_versions_are_recognised() {
         for (version, expected) in [
-            ("3.4.23", "known-faults end-of-life"),
-            ("3.4.45", "end-of-life"),
+            ("3.4.23", "known-faults"),
+            ("3.4.45", ""),
             ("3.5.22", "known-faults"),
             ("3.5.23", ""),
             ("3.6.4", "known-faults"),
