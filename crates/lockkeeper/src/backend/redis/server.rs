@@ -22,7 +22,7 @@ pub(super) struct Server {
     pub(super) uptime: Uptime,
     pub(super) contention: Contention,
     pub(super) connect_pace: ReplyPace,
-    locator: Locator,
+    sentinels: Option<Arc<Sentinels>>,
     /// Whether a key has been found on another server than the first key of a script.
     is_spread: AtomicBool,
     round_trips: AtomicU64,
@@ -30,25 +30,16 @@ pub(super) struct Server {
     demotions: AtomicU64,
 }
 
-/// How the client finds the server's address.
-enum Locator {
-    Fixed(Arc<Endpoint>),
-    Sentinels(Arc<Sentinels>),
-}
-
 impl Server {
     pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Self {
-        let locator = match config.sentinels() {
-            Some(sentinels) => Locator::Sentinels(Arc::new(Sentinels::new(&config, sentinels))),
-            None => Locator::Fixed(Endpoint::new(config.clone())),
-        };
+        let sentinels = config.sentinels().map(|group| Arc::new(Sentinels::new(&config, group)));
         Self {
             config,
             clock,
             uptime: Uptime::default(),
             contention: Contention::new(),
             connect_pace: ReplyPace::new(),
-            locator,
+            sentinels,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),
             demotions: AtomicU64::new(0),
@@ -57,17 +48,14 @@ impl Server {
 
     /// Returns `None` for a fixed address.
     pub(super) const fn sentinels(&self) -> Option<&Arc<Sentinels>> {
-        match &self.locator {
-            Locator::Fixed(_) => None,
-            Locator::Sentinels(sentinels) => Some(sentinels),
-        }
+        self.sentinels.as_ref()
     }
 
     /// Looks up the server's current address.
     pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
-        match &self.locator {
-            Locator::Fixed(endpoint) => Ok(Arc::clone(endpoint)),
-            Locator::Sentinels(sentinels) => sentinels.endpoint().await,
+        match &self.sentinels {
+            Some(sentinels) => sentinels.endpoint().await,
+            None => Ok(Endpoint::new(self.config.clone())),
         }
     }
 
