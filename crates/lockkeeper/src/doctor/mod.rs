@@ -16,6 +16,7 @@ use self::report::{Diagnosis, Findings, SettingsReport};
 use crate::base::name::Name;
 use crate::base::per_server::PerServer;
 use crate::base::process::ProcessId;
+use crate::connect::url::store_of;
 use crate::error::Error;
 use crate::keeper::{KeeperBuilder, StoreUrl};
 
@@ -70,12 +71,11 @@ fn diagnose<'a>(
             names.extend((0..TRIAL_NAMES).map(|number| format!("{start}:{number}")));
             Name::new(&names[0])?;
         }
-        let (mut diagnoses, allows_trials) = match url.has_sessions() {
+        let (mut diagnoses, allows_trials) = match store_of(url.reveal())? {
             #[cfg(feature = "redis")]
-            false => on_redis(&builder, &url, names.first()).await,
+            "redis" => on_redis(&builder, &url, names.first()).await,
             #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
-            true => session::diagnose(builder.clone(), url.reveal()).await,
-            #[allow(unreachable_patterns, reason = "it depends on the features")]
+            "etcd" | "postgres" | "zookeeper" => session::diagnose(builder.clone(), url.reveal()).await,
             _ => Err::<SettingsReport, _>(Error::Closed),
         }?;
         if allows_trials && !names.is_empty() {

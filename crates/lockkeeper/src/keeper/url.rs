@@ -26,7 +26,6 @@ use crate::error::Error;
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreUrl {
     text: String,
-    store: &'static str,
     /// How long a keeper waits for a new connection and one reply.
     pub(crate) round_trip_limit: Duration,
 }
@@ -37,8 +36,7 @@ impl StoreUrl {
     /// # Errors
     /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature. The error quotes no password.
     pub fn parse(url: &str) -> Result<Self, Error> {
-        let store = store_of(url)?;
-        let options: ConnectOptions = match store {
+        let options: ConnectOptions = match store_of(url)? {
             #[cfg(feature = "redis")]
             "redis" => Ok(Deployment::from_url(url)?.nodes()[0].options.clone()),
             #[cfg(feature = "etcd")]
@@ -51,7 +49,6 @@ impl StoreUrl {
         }?;
         Ok(Self {
             text: url.trim().trim_end_matches('#').to_owned(),
-            store,
             round_trip_limit: options.round_trip_limit(),
         })
     }
@@ -80,10 +77,6 @@ impl StoreUrl {
     #[must_use]
     pub fn has_password(&self) -> bool {
         self.to_string() != self.text
-    }
-
-    pub(crate) fn has_sessions(&self) -> bool {
-        self.store != "redis"
     }
 }
 
