@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
 use crate::base::task::run_on;
-use crate::engine::{Cause, StepError};
+use crate::engine::{Answer, Cause, StepError, StepFuture};
 
 /// Like [`run_on`], for a request on the keeper's runtime. If that shuts down first, the request may have run.
 fn request_on<T: Send + 'static>(
@@ -28,6 +28,14 @@ fn request_on<T: Send + 'static>(
 ) -> BoxFuture<'static, Result<T, StepError>> {
     let task = run_on(keeper, work);
     Box::pin(async move { task.await.map_err(|_| keeper_ended())? })
+}
+
+/// Runs a step on the caller's tokio runtime, or on the keeper's if the caller has none.
+async fn on_any_runtime(keeper: &Handle, work: StepFuture<'static>) -> Result<Answer, StepError> {
+    match Handle::try_current() {
+        Ok(_) => work.await,
+        Err(_) => request_on(keeper, work).await,
+    }
 }
 
 fn keeper_ended() -> StepError {

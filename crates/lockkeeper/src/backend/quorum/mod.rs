@@ -34,7 +34,7 @@ pub(crate) use self::node::QuorumNode;
 use self::owner_state::OwnerStates;
 use crate::backend::redis::QuorumConfig;
 use crate::backend::redis::listing::ScanPosition;
-use crate::backend::request_on;
+use crate::backend::{on_any_runtime, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
@@ -232,14 +232,8 @@ impl Engine for QuorumEngine {
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        Box::pin(async move {
-            let work = perform(Arc::clone(&self.quorum), lane, step, limit);
-            if Handle::try_current().is_ok() {
-                return work.await;
-            }
-            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
-            request_on(&self.quorum.keeper, work).await
-        })
+        let work = perform(Arc::clone(&self.quorum), lane, step, limit);
+        Box::pin(on_any_runtime(&self.quorum.keeper, work))
     }
 
     /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.

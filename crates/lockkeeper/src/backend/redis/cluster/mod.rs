@@ -21,7 +21,7 @@ use super::listing::{ScanPosition, master_replaced};
 use super::process::record_key;
 use super::slot::{slot_of, slot_of_step};
 use super::{RedisConfig, connecting_error};
-use crate::backend::request_on;
+use crate::backend::{on_any_runtime, request_on};
 use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
@@ -137,14 +137,8 @@ impl Engine for ClusterEngine {
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         let slot = slot_of_step(&step);
-        Box::pin(async move {
-            let work = in_slot(Arc::clone(&self.shards), slot, lane, step, limit);
-            if Handle::try_current().is_ok() {
-                return work.await;
-            }
-            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
-            request_on(&self.shards.keeper, work).await
-        })
+        let work = in_slot(Arc::clone(&self.shards), slot, lane, step, limit);
+        Box::pin(on_any_runtime(&self.shards.keeper, work))
     }
 
     /// Scans the masters in turn.
