@@ -38,7 +38,9 @@ impl KeeperBuilder {
         if ManualClock::of(&*clock).is_some() {
             return Err(invalid("a server cannot follow a ManualClock; use the embedded engine"));
         }
-        Ok((keeper_thread()?, clock))
+        let thread = Executor::thread().map_err(|error| StepError::not_sent(error.to_string()));
+        let executor = thread.map_err(|error| error.into_nameless_error("starting the keeper's thread"))?;
+        Ok((executor, clock))
     }
 
     pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_limit: Duration) -> Keeper {
@@ -58,11 +60,6 @@ impl Keeper {
             Ok(self)
         })
     }
-}
-
-fn keeper_thread() -> Result<Executor, Error> {
-    Executor::thread()
-        .map_err(|error| StepError::not_sent(error.to_string()).into_nameless_error("starting the keeper's thread"))
 }
 
 #[cfg(test)]

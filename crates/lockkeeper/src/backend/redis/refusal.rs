@@ -135,7 +135,8 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         }
         ErrorKind::AuthenticationFailed => Cause::Refused(Refusal::Permission, config.scrub(&error.to_string())),
         kind => {
-            let cut = kind == ErrorKind::Parse || is_dropped(error);
+            let is_dropped = error.is_connection_dropped() && !error.is_connection_refusal();
+            let cut = kind == ErrorKind::Parse || is_dropped;
             let hint = if cut && !config.is_encrypted() {
                 " (if this port expects TLS, use rediss://; a proxy such as twemproxy lacks RESP3, so bypass it)"
             } else {
@@ -169,11 +170,6 @@ fn login_refused(code: &str, detail: &str) -> String {
         None => "its reply may quote the password and is not shown; log in with redis-cli to see it",
     };
     format!("the server refused the login: {reason}")
-}
-
-/// Whether the server accepted the connection and then closed it.
-fn is_dropped(error: &RedisError) -> bool {
-    error.is_connection_dropped() && !error.is_connection_refusal()
 }
 
 /// The cause if a server or proxy does not know `HELLO 3`.

@@ -16,7 +16,6 @@ use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::url::{Login, is_loopback};
 use crate::connect::{ConnectOptions, authority};
-use crate::engine::StepError;
 
 /// The servers that a URL names.
 #[derive(Debug)]
@@ -117,11 +116,6 @@ impl RedisConfig {
         let mut config = self.clone();
         config.options.login = login.clone();
         config
-    }
-
-    /// Returns the configuration for one new connection, with the result of the credentials function if there is one.
-    pub(super) async fn with_current_credentials(&self) -> Result<Self, StepError> {
-        Ok(self.with_login(&self.options.current_login(&self.server()).await?))
     }
 
     /// What the driver sends on a new connection: RESP3, login, database, and the library name for `CLIENT LIST`.

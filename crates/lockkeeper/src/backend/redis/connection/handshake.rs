@@ -45,7 +45,8 @@ impl Connection {
         let silence = no_reply("connection", limit);
         let timed_out = move |_| StepError::not_sent(format!("{}: {silence}{hint}", server.config.server()));
         Box::pin(async move {
-            let config = server.config.with_current_credentials().await?;
+            let login = server.config.options.current_login(&server.config.server()).await?;
+            let config = server.config.with_login(&login);
             let started = Instant::now();
             let opened = timeout(limit, opening(config)).await;
             server.connect_pace.note(started.elapsed());
@@ -153,19 +154,14 @@ fn check_replies(server: &Server, replies: &[Value]) -> Result<u64, Cause> {
 fn check_version(hello: &Value) -> Result<(), String> {
     let server = field(hello, "server").unwrap_or("a server of an unknown kind");
     let version = field(hello, "version").unwrap_or("unknown");
+    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
     // Valkey's first version is 7.2, so one comparison covers both servers.
-    if version_of(hello) >= Some((6, 2)) {
+    if numbers.next().zip(numbers.next()) >= Some((6, 2)) {
         return Ok(());
     }
     Err(format!(
         "{server} {version} is too old: Redis 6.2 or Valkey 7.2 is needed"
     ))
-}
-
-/// The major and minor version in the reply to `HELLO`.
-fn version_of(hello: &Value) -> Option<(u32, u32)> {
-    let mut numbers = field(hello, "version")?.split('.').map_while(|part| part.parse().ok());
-    numbers.next().zip(numbers.next())
 }
 
 fn field<'a>(hello: &'a Value, name: &str) -> Option<&'a str> {
