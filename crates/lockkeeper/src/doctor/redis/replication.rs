@@ -60,13 +60,8 @@ pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
             settings.text("min-replicas-to-write").unwrap_or("unknown"),
             settings.text("min-replicas-max-lag").unwrap_or("unknown"),
         );
-        let why = if facts.is_cluster {
-            "After a failover, an isolated old master grants locks alongside the new one until its node timeout."
-        } else {
-            "After a failover, an old master that returns grants locks alongside the new one for about ten seconds."
-        };
         out.add(severity, "old-master-goes-on", &found)
-            .why(why)
+            .why("After a failover, the old master grants locks for about ten seconds, or a cluster's node timeout.")
             .remedy("Set min-replicas-to-write 1 and min-replicas-max-lag 1.");
     }
 }
