@@ -10,7 +10,6 @@ use crate::engine::Cause;
 /// The replies of all configured sentinels to `SENTINEL MASTER`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentinelSurvey {
-    pub(super) configured: usize,
     /// The addresses of the sentinels that did not reply.
     pub(super) silent: Vec<String>,
     /// How many sentinels replied with an error, usually for lack of a permission.
@@ -35,10 +34,7 @@ impl SentinelSurvey {
     /// Queries all sentinels concurrently. Returns `None` if the URL names none.
     pub(super) async fn of(config: &RedisConfig) -> Option<Self> {
         let answers = sentinel::ask_each(config).await?;
-        let mut survey = Self {
-            configured: answers.len(),
-            ..Self::default()
-        };
+        let mut survey = Self::default();
         for (server, answer) in answers {
             match answer.map(parse_view) {
                 Ok(Some(view)) => survey.views.push(view),

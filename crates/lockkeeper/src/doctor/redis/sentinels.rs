@@ -7,10 +7,8 @@ use crate::doctor::report::{Findings, counted};
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };
     let views = &survey.views;
-    let total = views
-        .iter()
-        .map(|view| view.others + 1)
-        .fold(survey.configured, usize::max);
+    let configured = views.len() + survey.refused + survey.silent.len();
+    let total = views.iter().map(|view| view.others + 1).fold(configured, usize::max);
     if !survey.silent.is_empty() {
         let found = format!("these sentinels do not reply: {}", survey.silent.join(", "));
         out.add(Warning, "sentinels-silent", &found)
@@ -23,8 +21,8 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .why("The number of sentinels and their agreement could not be checked.")
             .remedy("Run the diagnosis as a user with +sentinel|master, or ask the sentinels' administrator.");
     }
-    if survey.configured < total {
-        let found = format!("the URL lists only {} of {total} sentinels", survey.configured);
+    if configured < total {
+        let found = format!("the URL lists only {configured} of {total} sentinels");
         out.add(Warning, "sentinels-unnamed", &found)
             .why("A majority of the listed sentinels may be a minority of all, and still report an old master.")
             .remedy("List all sentinels in the URL.");

@@ -7,7 +7,7 @@ use super::SessionFacts;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::SessionFuture;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
-use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
+use crate::doctor::report::{Diagnosis, Findings, Guarantee, SettingsReport, counted};
 use crate::engine::{Cause, StepError};
 
 /// What a member reports about itself and its ensemble, as far as it lets this user know.
@@ -60,7 +60,7 @@ pub(super) async fn diagnose<'a>(
     config: &SessionConfig,
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
     session: SessionFuture<'a, SessionFacts>,
-) -> Result<Vec<Diagnosis>, StepError> {
+) -> Result<SettingsReport, StepError> {
     let (addresses, limit) = (config.addresses(), config.options.round_trip_limit());
     let surveys = Vec::from_iter((0..addresses.len()).map(|member| timeout(limit, survey(member))));
     let (members, session) = join(join_all(surveys), session).await;
@@ -93,7 +93,7 @@ pub(super) async fn diagnose<'a>(
     let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
     let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
     let members = addresses.into_iter().zip(members).map(of_member);
-    Ok([whole].into_iter().chain(members).collect())
+    Ok(([whole].into_iter().chain(members).collect(), true))
 }
 
 /// Checks how many more members may fail. Of the `listed` ones in the URL, `serving` have replied.
@@ -175,24 +175,20 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
         Some(MemberRole::Leader) => ", leader",
         Some(MemberRole::Follower) => ", follower",
         Some(MemberRole::Observer) => ", observer",
-        Some(MemberRole::Leaderless) => {
-            report_leaderless(&mut facts.findings);
-            ""
-        }
-        None => "",
+        Some(MemberRole::Leaderless) | None => "",
     };
+    if facts.role == Some(MemberRole::Leaderless) {
+        let out = &mut facts.findings;
+        out.add(Warning, "no-leader", "the member runs, but reaches no majority")
+            .why("It serves no requests until a majority of the members has elected a leader.")
+            .remedy("Leave this member and its data alone. Start the other members, or repair the network to them.");
+    }
     let guarantee = Guarantee {
         deployment: "a member of the ensemble",
         promise: "that of the ensemble",
         ..guarantee(facts.guarantee_id, facts.voters)
     };
     Diagnosis::new(server, facts.version + role, Some(guarantee), facts.findings)
-}
-
-fn report_leaderless(out: &mut Findings) {
-    out.add(Warning, "no-leader", "the member runs, but reaches no majority")
-        .why("It serves no requests until a majority of the members has elected a leader.")
-        .remedy("Leave this member and its data alone. Start the other members, or repair the network to them.");
 }
 
 fn report_unavailable(error: &str, out: &mut Findings) {

@@ -38,8 +38,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
             let (keeper, engine, _) = builder.build_on_etcd(url)?;
             let diagnosing = async move {
                 let survey = |member| etcd::survey(&engine.config, member).boxed();
-                let diagnoses = consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await;
-                diagnoses.map(|diagnoses| (diagnoses, true))
+                consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
             };
             (keeper, diagnosing.boxed())
         }
@@ -48,8 +47,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
             let (keeper, engine, _) = builder.build_on_zookeeper(url)?;
             let diagnosing = async move {
                 let survey = |member| zookeeper::survey(&engine.config, member).boxed();
-                let diagnoses = consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await;
-                diagnoses.map(|diagnoses| (diagnoses, true))
+                consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
             };
             (keeper, diagnosing.boxed())
         }
