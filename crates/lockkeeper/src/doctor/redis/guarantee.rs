@@ -105,16 +105,6 @@ const CONFIRMED_CLUSTER: Guarantee = Guarantee {
     ..CLUSTER
 };
 
-const SHARD: Guarantee = Guarantee {
-    deployment: "a cluster node",
-    ..CLUSTER
-};
-
-const CONFIRMED_SHARD: Guarantee = Guarantee {
-    deployment: "a cluster node whose replicas all confirm each grant",
-    ..CONFIRMED_CLUSTER
-};
-
 pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
     if nodes < 5 { QUORUM_OF_THREE } else { QUORUM_OF_FIVE }
 }
@@ -133,7 +123,7 @@ fn all_replicas_confirm(facts: &ServerFacts) -> bool {
 pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
     let is_confirmed = all_replicas_confirm(facts);
     Some(if facts.is_cluster {
-        if is_confirmed { CONFIRMED_SHARD } else { SHARD }
+        if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
     } else if !facts.hello.is("role", "master") {
         return None;
     } else if facts.config.quorum_quarantine.is_some() {
