@@ -6,7 +6,7 @@ use std::iter::successors;
 use tonic::{Code, ConnectError, Status};
 
 use crate::engine::{Cause, StepError};
-use crate::error::{Effect, Refusal};
+use crate::error::Refusal;
 
 const LEASE_NOT_FOUND: &str = "requested lease not found";
 const NO_LEADER: &str = "no leader";
@@ -86,10 +86,8 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
 pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> StepError {
     let chain = || successors(Some(error), |&error| error.source());
     let detail = format!("{member}: {}", chain().last().unwrap_or(error));
-    let is_unsent = chain().any(|error| error.is::<ConnectError>());
-    let effect = if is_unsent { Effect::None } else { Effect::Possible };
-    StepError {
-        cause: Cause::Unreachable(detail),
-        effect,
+    if chain().any(|error| error.is::<ConnectError>()) {
+        return StepError::not_sent(detail);
     }
+    StepError::possible(Cause::Unreachable(detail))
 }
