@@ -172,25 +172,19 @@ fn without_parameter(url: &str, unwanted: &str) -> String {
 
 /// Adds a parameter to a valid URL, or to each URL of a quorum, unless it is there already.
 pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
+    let has_parameter = |url: &str| without_parameter(url, name) != url;
+    if quorum_urls(url).map_or(has_parameter(url), |nodes| nodes.split_whitespace().any(has_parameter)) {
+        return url.to_owned();
+    }
     if let Some(nodes) = quorum_urls(url) {
-        if nodes.split_whitespace().any(|node| has_parameter(node, name)) {
-            return url.to_owned();
-        }
         let nodes = Vec::from_iter(nodes.split_whitespace().map(|node| or_parameter(node, name, value)));
         return format!("quorum:{}", nodes.join(" "));
-    }
-    if has_parameter(url, name) {
-        return url.to_owned();
     }
     let separator = if url.contains('?') { '&' } else { '?' };
     format!(
         "{url}{separator}{name}={}",
         utf8_percent_encode(value, NON_ALPHANUMERIC)
     )
-}
-
-fn has_parameter(url: &str, name: &str) -> bool {
-    without_parameter(url, name) != url
 }
 
 /// A user and a password, each of which may be missing.
