@@ -103,7 +103,8 @@ impl CredentialsSource {
 
     async fn call(&self, server: String) -> Result<Credentials, String> {
         let queue = self.queue().map_err(|error| format!("could not be started: {error}"))?;
-        let (function, (mut sender, result)) = (Arc::clone(&self.function), oneshot::channel());
+        let function = Arc::clone(&self.function);
+        let (mut sender, result) = oneshot::channel();
         let call = async move {
             tokio::select! {
                 biased;

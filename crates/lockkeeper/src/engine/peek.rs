@@ -27,8 +27,8 @@ pub(crate) struct Occupied {
 impl Occupied {
     /// `time_left` is in milliseconds.
     pub(crate) fn until(time_left: Option<u64>) -> Self {
-        let (busy, turn) = (Busy::until(time_left), None);
-        Self { busy, turn }
+        let busy = Busy::until(time_left);
+        Self { busy, turn: None }
     }
 }
 

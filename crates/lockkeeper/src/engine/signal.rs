@@ -245,7 +245,8 @@ impl SignalTable {
         keeper: &Handle,
         task: impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (keeper, tasks) = (keeper.clone(), Mutex::new(HashMap::default()));
+        let keeper = keeper.clone();
+        let tasks = Mutex::new(HashMap::default());
         Arc::new(Self::new(move |change| {
             let mut tasks = lock(&tasks);
             let unused = match change {

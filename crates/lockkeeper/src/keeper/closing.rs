@@ -98,7 +98,8 @@ impl Keeper {
             core.mark_closed();
             let mut closing = ClosingQueue::close_all(core);
             let left = core.leave_server().map(|closed| {
-                let (shared, mut closing) = (Arc::clone(core), closing.clone());
+                let shared = Arc::clone(core);
+                let mut closing = closing.clone();
                 // This task outlasts the call. The releases go first, because they may have periods to revoke.
                 task::run_on(core.executor.handle(), async move {
                     settled(&shared, &mut closing).await;

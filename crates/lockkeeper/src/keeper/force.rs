@@ -94,7 +94,8 @@ impl Keeper {
                 kind => kind.filter(|kind| !kind.has_holders()),
             };
             if let Some(found) = other_kind {
-                let (name, wanted) = (name.to_string(), ObjectKind::Mutex);
+                let name = name.to_string();
+                let wanted = ObjectKind::Mutex;
                 return Err(Error::WrongKind { name, wanted, found });
             }
             let target = self.target_of(&name, spec_of(&found, true))?;

@@ -78,7 +78,8 @@ impl Keeper {
 
     /// Inspects `name` without looking up the processes of its holders and waiters.
     pub(super) async fn read_name(&self, name: &Name) -> Result<Inspection, Error> {
-        let (step, wanted) = (Inspect(name.clone()), ObjectKind::Other("name"));
+        let step = Inspect(name.clone());
+        let wanted = ObjectKind::Other("name");
         Ok(*ask_once(&self.core, step, "inspecting", name, wanted).await?)
     }
 }

@@ -63,7 +63,8 @@ async fn connect_in_background(core: &Weak<Core>) {
         let core = core.upgrade()?;
         core.check_open().is_ok().then(|| Arc::clone(&core.engine))
     };
-    let (mut backoff, mut has_failed) = (Backoff::new(), false);
+    let mut backoff = Backoff::new();
+    let mut has_failed = false;
     while let Some(engine) = open_engine() {
         match engine.ready().await {
             Ok(()) if has_failed => return tracing::info!("connected after failed attempts"),

@@ -140,7 +140,8 @@ impl AnyMutex {
     #[inline]
     fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MutexGuard, Error>> {
         Box::pin(async move {
-            let (queues, request) = (self.queues.clone()?, self.options.request(budget)?);
+            let queues = self.queues.clone()?;
+            let request = self.options.request(budget)?;
             acquire_any(&queues, &request).await.map(MutexGuard)
         })
     }

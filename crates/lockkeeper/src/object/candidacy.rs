@@ -275,7 +275,8 @@ impl Campaign {
     /// Returns when the keeper is closed.
     async fn keep_campaigning(&self, request: &Request) {
         let name = &self.queue.target.name;
-        let (mut pauses, mut logged) = (Backoff::between(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE), None);
+        let mut pauses = Backoff::between(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE);
+        let mut logged = None;
         loop {
             match self.queue.acquire(request).await {
                 Ok(guard) => {
@@ -297,7 +298,8 @@ impl Campaign {
     }
 
     async fn lead(&self, guard: Arc<GuardInner>) {
-        let (core, (in_use, unused)) = (&self.queue.core, oneshot::channel());
+        let core = &self.queue.core;
+        let (in_use, unused) = oneshot::channel();
         let hold = HoldHandle::of_term(&guard, in_use);
         let mut term = Some(OwnTerm {
             guard,

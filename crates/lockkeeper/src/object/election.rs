@@ -114,7 +114,8 @@ impl Election {
     /// [`Error::Closed`]. The candidacy retries after all errors of the server.
     #[inline]
     pub fn stand(&self) -> Result<Candidacy, Error> {
-        let (request, queue) = (self.options.request(Budget::of_wait(None))?, self.checked_queue()?);
+        let request = self.options.request(Budget::of_wait(None))?;
+        let queue = self.checked_queue()?;
         queue.core.check(&queue.target)?;
         Ok(Candidacy::start(queue, request))
     }

@@ -235,7 +235,8 @@ impl Attempt {
         patience: Patience,
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
-            let (target, settings) = (&self.step.target, &core.settings);
+            let target = &self.step.target;
+            let settings = &core.settings;
             let mut window = settings.unreachable_after.min(RETRY_WINDOW);
             let mut is_retried: fn(&StepError) -> bool = StepError::is_transient;
             if self.has_successor {
@@ -321,7 +322,8 @@ impl Attempt {
     ///
     /// Returns `None` if the server must confirm the grant. A request with the same owner id then gets the full lease.
     pub(super) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
-        let (terms, life) = (&self.spec.terms, remote.life);
+        let terms = &self.spec.terms;
+        let life = remote.life;
         // The holder of a fixed lease relies on all of it, so a provisional lease is not enough.
         if !terms.lease.is_renewed() || remote.block > self.step.block {
             return None;

@@ -67,7 +67,8 @@ impl BarrierParticipant {
             should_leave: SetOnce::new(),
         });
         let (report, progress) = watch::channel(RoundProgress::Arriving);
-        let (task, running) = (Arc::clone(&heartbeat), core.barrier_waits.begin());
+        let task = Arc::clone(&heartbeat);
+        let running = core.barrier_waits.begin();
         core.executor.spawn(async move {
             task.run(&report).await;
             drop(running);
@@ -186,7 +187,8 @@ impl BarrierHeartbeat {
         let mut watch = Watch::new(core, target, None);
         let mut operation = self.arrival.clone();
         loop {
-            let (seen, sent) = (watch.signal_counts(), core.clock_now());
+            let seen = watch.signal_counts();
+            let sent = core.clock_now();
             let state = self.ask(&operation).await;
             let state = state.map_err(|error| error.into_error("waiting", target))?;
             let (progress, time_left) = match state {

@@ -59,7 +59,8 @@ pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut patien
 #[inline]
 pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, patience: Patience) -> OperationFuture<'_> {
     Box::pin(async move {
-        let (name, step) = (&operation.target.name, || operation.clone());
+        let name = &operation.target.name;
+        let step = || operation.clone();
         core.ask_until(lane, name, patience, StepError::is_transient, step)
             .await
     })

@@ -81,7 +81,8 @@ impl Core {
         }
         let (engine, record) = (Arc::clone(&self.engine), Arc::clone(&self.own_record));
         record.exists.store(true, Ordering::Release);
-        let (closed, limit) = (Arc::clone(&self.closed), self.settings.response_limit);
+        let closed = Arc::clone(&self.closed);
+        let limit = self.settings.response_limit;
         let (first_write, written) = oneshot::channel::<()>();
         let mut first_write = Some(first_write);
         self.executor.spawn(async move {
@@ -106,10 +107,8 @@ impl Core {
     ///
     /// Returns `None` if there is no such thing. The future must run on the keeper's runtime.
     pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
-        let (engine, has_record) = (
-            Arc::clone(&self.engine),
-            self.own_record.exists.swap(false, Ordering::AcqRel),
-        );
+        let engine = Arc::clone(&self.engine);
+        let has_record = self.own_record.exists.swap(false, Ordering::AcqRel);
         self.engine.close().or_else(|| {
             // Expiring the record needs no further permission. A silent server is not worth waiting for.
             let request = ProcessRequest::Record(Duration::from_millis(1));

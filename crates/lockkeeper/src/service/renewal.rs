@@ -78,7 +78,8 @@ impl Renewal {
             return;
         }
         if let Some(removal) = &hold.grant.removal {
-            let (hold, clock) = (Arc::downgrade(hold), Arc::clone(self.engine.clock()));
+            let hold = Arc::downgrade(hold);
+            let clock = Arc::clone(self.engine.clock());
             removal.receive_with(move || {
                 // A deadline that has passed is the earlier reason. A refused upgrade adds the hold again.
                 let is_held = |hold: &Arc<Hold>| !hold.is_lost(Moment::of(&*clock));

@@ -86,7 +86,8 @@ impl Watch {
     /// # Errors
     /// [`Error::TimedOut`] if the time ran out while the server was only slow; otherwise the errors of an operation.
     pub(crate) async fn query(&self, action: Action) -> Result<Answer<Outcome>, Error> {
-        let (core, sent) = (&self.core, self.core.clock_now());
+        let core = &self.core;
+        let sent = self.core.clock_now();
         core.check(&self.target)?;
         let since = if let Budget::Within(_) = self.budget {
             self.started

@@ -100,7 +100,9 @@ impl<'a> NodeTally<'a> {
 
     /// The error for a step without a majority. If keys of another kind rule out any majority, that is the cause.
     pub(super) fn no_quorum(self) -> StepError {
-        let (needed, effect, silence) = (self.quorum.majority, self.effect, self.decisive_silence());
+        let needed = self.quorum.majority;
+        let effect = self.effect;
+        let silence = self.decisive_silence();
         let is_usable = |outcome: &&_| !matches!(outcome, NodeOutcome::WrongKind(_));
         let usable = self.outcomes.iter().filter(is_usable).count();
         let names = self.quorum.nodes.iter().map(|node| node.name.clone());

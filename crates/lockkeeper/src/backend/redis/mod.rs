@@ -132,7 +132,8 @@ impl RedisEngine {
 
     /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
     pub(crate) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
-        let (background, limit) = (Arc::clone(&self.background), self.server.config.options.connect_limit);
+        let background = Arc::clone(&self.background);
+        let limit = self.server.config.options.connect_limit;
         self.on_keeper(async move { background.connection(Instant::now() + limit * 2).await.map(drop) })
     }
 
@@ -183,7 +184,8 @@ impl RedisEngine {
         if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let (config, background) = (&self.server.config, Arc::clone(&self.background));
+        let config = &self.server.config;
+        let background = Arc::clone(&self.background);
         let sharding = self.on_keeper(async move {
             let until = Instant::now() + limit;
             let connection = background.connection(until).await?;
@@ -284,8 +286,9 @@ impl Engine for RedisEngine {
             let mut answer = if let Some(connection) = self.choose(lane) {
                 perform(&connection, self.confirming.as_deref(), &step, limit).await
             } else {
-                let (background, confirming, step) =
-                    (Arc::clone(&self.background), self.confirming.clone(), step.clone());
+                let background = Arc::clone(&self.background);
+                let confirming = self.confirming.clone();
+                let step = step.clone();
                 self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
                     .await
             }?;
@@ -302,7 +305,8 @@ impl Engine for RedisEngine {
             if let Some(connection) = self.choose(Lane::Foreground) {
                 return listing::list(&connection, position, pattern, Instant::now() + limit).await;
             }
-            let (background, pattern) = (Arc::clone(&self.background), pattern.clone());
+            let background = Arc::clone(&self.background);
+            let pattern = pattern.clone();
             self.on_keeper(async move { listing::list(&background, position, &pattern, Instant::now() + limit).await })
                 .await
         })

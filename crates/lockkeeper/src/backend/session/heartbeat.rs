@@ -39,7 +39,8 @@ impl SessionEngine {
         }
         // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
         // on etcd is lost with any one of its leases.
-        let (mut backoff, give_up) = (Backoff::new(), self.now().plus(session.proof().timeout));
+        let mut backoff = Backoff::new();
+        let give_up = self.now().plus(session.proof().timeout);
         while self.now() < give_up && session.close().await.is_err() {
             sleep(backoff.next()).await;
         }
@@ -70,7 +71,8 @@ impl SessionEngine {
     async fn keep_alive(&self, session: &dyn Session) {
         let proof = session.proof();
         let interval = proof.timeout / HEARTBEATS_PER_TIMEOUT;
-        let (mut backoff, mut due) = (Backoff::new(), self.now().plus(interval));
+        let mut backoff = Backoff::new();
+        let mut due = self.now().plus(interval);
         loop {
             sleep(due.since(self.now())).await;
             if !self.is_alive(session) {

@@ -244,7 +244,8 @@ pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), o
     }
     let is_needed = |entry: &&Entry| entry.role == Role::Cooldown || entry.belongs_to(owner);
     let own: Vec<_> = entries.clone().filter(is_needed).collect();
-    let (mut kept, position) = (own.clone(), |entry: &&Entry| entry.position);
+    let mut kept = own.clone();
+    let position = |entry: &&Entry| entry.position;
     for is_reader in [false, true] {
         let is_alike = move |entry: &&Entry| entry.role != Role::Cooldown && (entry.role == Role::Reader) == is_reader;
         let alike = || entries.clone().filter(is_alike);

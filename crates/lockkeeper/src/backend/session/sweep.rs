@@ -54,7 +54,8 @@ impl SessionEngine {
 
     pub(super) async fn sweep_in_background(&self, session: &dyn Session) {
         let writes = {
-            let (mut state, now) = (lock(&self.sweep_state), self.now());
+            let mut state = lock(&self.sweep_state);
+            let now = self.now();
             if state.writes == 0 || state.last_sweep.is_some_and(|last| now.since(last) < SWEEP_INTERVAL) {
                 return;
             }

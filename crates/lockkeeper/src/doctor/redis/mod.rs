@@ -84,7 +84,8 @@ fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis,
         let mut out = Findings::default();
         CHECKS.iter().for_each(|check| check(&facts, &mut out));
         let (program, version) = facts.program_and_version();
-        let (version, guarantee) = (format!("{program} {version}"), guarantee::of_server(&facts));
+        let version = format!("{program} {version}");
+        let guarantee = guarantee::of_server(&facts);
         Ok((Diagnosis::new(config.server(), version, guarantee, out), Some(facts)))
     })
 }

@@ -61,7 +61,8 @@ pub(super) async fn diagnose<'a>(
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
     session: SessionFuture<'a, SessionFacts>,
 ) -> Result<SettingsReport, StepError> {
-    let (addresses, limit) = (config.addresses(), config.options.round_trip_limit());
+    let addresses = config.addresses();
+    let limit = config.options.round_trip_limit();
     let surveys = Vec::from_iter((0..addresses.len()).map(|member| timeout(limit, survey(member))));
     let (members, session) = join(join_all(surveys), session).await;
     let silence = |address| Err(StepError::none(Cause::no_reply("answer", address, limit)));
@@ -98,7 +99,8 @@ pub(super) async fn diagnose<'a>(
 
 /// Checks how many more members may fail. Of the `listed` ones in the URL, `serving` have replied.
 fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) {
-    let (majority, failed) = (voters / 2 + 1, listed - serving);
+    let majority = voters / 2 + 1;
+    let failed = listed - serving;
     let size = format!("the ensemble has {}", counted(voters as u64, "voting member"));
     if voters < 3 {
         out.add(Warning, "too-few-members", &size)

@@ -79,7 +79,8 @@ impl PartialSet<'_> {
             for later in (busy..self.kept.len()).filter(|later| Some(*later) != exception) {
                 self.kept[later] = None;
             }
-            let (began, has_namesake) = (self.limit.waited(), self.has_namesake(busy));
+            let began = self.limit.waited();
+            let has_namesake = self.has_namesake(busy);
             let allowed = exception.map_or(patience, |_| FIRST_PATIENCE * 2);
             if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
                 won = Some(busy);
@@ -135,7 +136,8 @@ impl PartialSet<'_> {
 
     /// Waits for a member in its queue. Returns whether the caller had to give way.
     async fn wait_for(&mut self, index: usize, patience: Duration) -> Result<bool, Error> {
-        let (limit, SetMember { queue, request }) = (self.limit, self.members[index]);
+        let limit = self.limit;
+        let SetMember { queue, request } = self.members[index];
         let mut has_given_way = false;
         let giving_way = async {
             if self.kept.iter().any(Option::is_some) {

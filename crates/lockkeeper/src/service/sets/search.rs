@@ -234,7 +234,8 @@ impl Offers {
         }
         let mut peeks = core.engine.peek(Lane::Background, &wanted, settings.response_limit);
         while let Some((position, found)) = peeks.next().await {
-            let (name, now) = (&mut *names[position], core.clock_now());
+            let name = &mut *names[position];
+            let now = core.clock_now();
             let (index, channel) = (name.index, name.subscription.as_ref().map(Subscription::channel));
             // No signal may follow if another process acquires a free name, or if the offer is not used.
             let mut pause = settings.recheck_unsubscribed;

@@ -66,7 +66,8 @@ impl GuardInner {
                 return Ok(writer);
             }
             AttemptOutcome::Busy(_) => {
-                let (name, time_left) = (to.target.name.to_string(), None);
+                let name = to.target.name.to_string();
+                let time_left = None;
                 (Effect::None, Error::Busy { name, time_left })
             }
             AttemptOutcome::Failed(FailureStreak { error, .. }) => match error.cause {
@@ -131,7 +132,8 @@ impl<'a> Conversion<'a> {
 
     /// Sends the step, retrying at most until the deadline of the old hold.
     async fn run(&self) -> AttemptOutcome {
-        let (core, deadline) = (&self.to.core, self.from.hold.deadline());
+        let core = &self.to.core;
+        let deadline = self.from.hold.deadline();
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         // An upgrade must not overtake the release of another reader of this process.
         core.timeout_at(until, core.releases_settled(&self.to.target)).await;

@@ -201,7 +201,8 @@ impl Dispatcher {
 
     /// Reuses the attempt that has the queue entry if it suits the waiter. Otherwise prepares a new one.
     fn attempt_for(&self, waiter: &LocalWaiter, block: u32) -> Arc<Attempt> {
-        let (queue, request) = (&self.queue, &waiter.request);
+        let queue = &self.queue;
+        let request = &waiter.request;
         let is_woken = request.polling.is_none() && self.is_subscribed();
         // A remote hand-off goes only to a process that hears of it.
         let may_enqueue = !queue.target.hands_off_remotely() || (is_woken && self.handoff_subscription.is_some());
@@ -292,7 +293,8 @@ impl Dispatcher {
             () = confirmation(core, target, subscription.channel()) => {}
             () = self.queue.empties() => {}
         }
-        let (mut state, channel) = (lock(&self.queue.state), subscription.channel());
+        let mut state = lock(&self.queue.state);
+        let channel = subscription.channel();
         state.subscribed(topic, channel);
         // A fair waiter behind another has not missed its turn, so it need not repeat its request.
         self.leave_polling_to_first(&mut state, Some(channel.seen(true)).filter(|_| channel.messages() == 0));

@@ -130,7 +130,8 @@ impl GuardInner {
     /// Records the guard's lifetime in the metrics and the log. Returns the current time.
     fn record_end(&self) -> Moment {
         let now = self.core().now();
-        let (name, held) = (&self.queue.target.name, now.since(self.started));
+        let name = &self.queue.target.name;
+        let held = now.since(self.started);
         self.core().meters.handles().hold.record(held);
         tracing::debug!(%name, owner = %self.hold.owner(), token = self.token.get(), ?held, "lock released");
         now

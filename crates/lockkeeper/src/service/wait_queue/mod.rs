@@ -112,7 +112,8 @@ impl WaitQueue {
         request: &Request,
         mut patience: Patience,
     ) -> Result<Arc<GuardInner>, Error> {
-        let (core, started) = (&self.core, patience.since);
+        let core = &self.core;
+        let started = patience.since;
         let is_try = request.budget == Budget::Try;
         let deadline = if is_try { patience.end() } else { patience.deadline };
         if is_try && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration()) {
@@ -220,7 +221,8 @@ impl WaitQueue {
 
     /// The error of a waiter that began at `started`, and has reached its deadline.
     fn deadline_error(self: &Arc<Self>, started: Moment) -> Error {
-        let (core, now) = (&self.core, self.core.now());
+        let core = &self.core;
+        let now = self.core.now();
         let (trouble, was_busy) = self.update_at(now, |state| {
             (state.trouble(&core.settings, now), state.was_busy(started))
         });

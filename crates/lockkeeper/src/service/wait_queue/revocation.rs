@@ -187,10 +187,12 @@ impl Revocation {
 
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
-        let (core, sent) = (&self.queue.core, self.queue.core.clock_now());
+        let core = &self.queue.core;
+        let sent = self.queue.core.clock_now();
         let limit = self.requests.pace.limit(core.settings.response_limit, self.lease);
         self.release.unanswered = self.requests.if_open();
-        let (name, step) = (&self.release.target.name, self.release.clone().into());
+        let name = &self.release.target.name;
+        let step = self.release.clone().into();
         let result = core.send::<Release>(Lane::Background, name, step, limit).await;
         self.release.is_uncontended = false;
         self.requests.pace.note(core.clock_now().since(sent));

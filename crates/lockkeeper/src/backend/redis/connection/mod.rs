@@ -201,7 +201,8 @@ impl Connection {
 
     /// Like [`request_all`](Self::request_all), but the caller enforces the time limit.
     pub(super) fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
-        let (mut driver, count) = (self.driver.multiplexed.clone(), commands.len());
+        let mut driver = self.driver.multiplexed.clone();
+        let count = commands.len();
         Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
     }
 

@@ -72,7 +72,8 @@ impl Sentinels {
         let query = |sentinel| self.query(sentinel, "GET-MASTER-ADDR-BY-NAME");
         let mut pending: FuturesUnordered<_> = self.members.iter().map(query).collect();
         let mut votes: Vec<Option<HostAndPort>> = Vec::new();
-        let (mut failures, mut most_votes) = (Vec::new(), 0);
+        let mut failures = Vec::new();
+        let mut most_votes = 0;
         while most_votes + pending.len() >= self.group.majority()
             && let Some(reply) = pending.next().await
         {
@@ -120,7 +121,9 @@ impl Sentinels {
             let reason = reason.unwrap_or_default();
             details.push(format!("{} are unavailable{reason}", failures.len()));
         }
-        let (group, all, details) = (self.config.server(), self.members.len(), details.join(", "));
+        let group = self.config.server();
+        let all = self.members.len();
+        let details = details.join(", ");
         StepError::not_sent(format!(
             "{group}: a majority of the sentinels must report the same address, but of {all}, {details}"
         ))
@@ -137,7 +140,8 @@ impl Sentinels {
                 reply => reply.map_err(|error| not_connected(&self.config, &error)),
             }
         };
-        let (group, limit) = (self.config.server(), self.query_limit());
+        let group = self.config.server();
+        let limit = self.query_limit();
         let timed_out =
             move |_| StepError::not_sent(format!("timed out after {limit:?} waiting for a sentinel of {group}"));
         Box::pin(async move { timeout(limit, reply).await.map_err(timed_out)? })

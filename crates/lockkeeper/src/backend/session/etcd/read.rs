@@ -23,7 +23,8 @@ impl EtcdClient {
 
     /// Reads all keys under a prefix in pages. Returns them with their common revision.
     pub(super) async fn read_keys(&self, prefix: &str) -> Result<(i64, Vec<KeyValue>), StepError> {
-        let (mut request, mut keys) = (RangeRequest::prefix(prefix), Vec::new());
+        let mut request = RangeRequest::prefix(prefix);
+        let mut keys = Vec::new();
         request.limit = KEYS_PER_PAGE;
         loop {
             let page = self.read(request.clone()).await?;
@@ -46,7 +47,9 @@ impl EtcdClient {
         keys: Vec<KeyValue>,
         is_inspection: bool,
     ) -> Snapshot {
-        let (prefix, mut entries, mut record) = (self.root.prefix(name), Vec::with_capacity(keys.len()), None);
+        let prefix = self.root.prefix(name);
+        let mut entries = Vec::with_capacity(keys.len());
+        let mut record = None;
         for stored in keys {
             let lease = stored.lease;
             match keys::parse(&prefix, stored) {

@@ -148,7 +148,8 @@ impl ConnectionPool {
     }
 
     async fn take_in_turn(self: &Arc<Self>, is_heartbeat: bool) -> Result<TakenConnection<'_>, StepError> {
-        let (asked, config) = (Instant::now(), &self.search.config.session);
+        let asked = Instant::now();
+        let config = &self.search.config.session;
         let waiting = async {
             let _turn = self.turn.lock().await;
             loop {
@@ -167,7 +168,8 @@ impl ConnectionPool {
     }
 
     fn try_take(self: &Arc<Self>, asked: Instant, is_heartbeat: bool) -> Option<Result<PooledConnection, StepError>> {
-        let (state, waited) = (&mut *lock(&self.state), asked.elapsed());
+        let state = &mut *lock(&self.state);
+        let waited = asked.elapsed();
         if state.waited.0.elapsed() > WAIT_WINDOW {
             state.waited = (Instant::now(), Duration::ZERO);
         }
@@ -201,11 +203,13 @@ impl ConnectionPool {
     }
 
     async fn connect(self: Arc<Self>) {
-        let (skipped, after) = (self.skip_pause.notified(), lock(&self.state).connect_after);
+        let skipped = self.skip_pause.notified();
+        let after = lock(&self.state).connect_after;
         if after > Instant::now() {
             drop(timeout_at(after, skipped).await);
         }
-        let (opened, mut state) = (self.search.connect(None).await, lock(&self.state));
+        let opened = self.search.connect(None).await;
+        let mut state = lock(&self.state);
         state.is_connecting = false;
         match opened {
             Ok(connection) => self.add(&mut state, connection),

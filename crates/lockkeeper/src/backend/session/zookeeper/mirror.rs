@@ -70,7 +70,8 @@ impl ChildMirrors {
     /// Takes note of a listing.
     pub(super) fn note_listing(&self, path: &str, children: usize) {
         if children > SHORT_QUEUE && !self.is_long(path) {
-            let (mirror, is_recent) = (Arc::default(), true);
+            let mirror = Arc::default();
+            let is_recent = true;
             lock(&self.lists).insert(path.to_owned(), LongList { mirror, is_recent });
             task::spawn(&Handle::current(), expire(Arc::downgrade(&self.lists), path.to_owned()));
         }

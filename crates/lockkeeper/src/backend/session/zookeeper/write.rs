@@ -74,7 +74,8 @@ impl NodeTree {
                 }
                 self.plan_entries(change, &mut writes);
             }
-            let (mut writer, bytes) = (self.transaction(client, &writes)?, ephemeral_bytes(&writes));
+            let mut writer = self.transaction(client, &writes)?;
+            let bytes = ephemeral_bytes(&writes);
             let epoch = self.size.add(client, bytes).await?;
             let written = writer.commit();
             *effect = Effect::Possible;
@@ -93,7 +94,8 @@ impl NodeTree {
             *effect = Effect::None;
             self.size.subtract(epoch, bytes);
             // The listing has corrected the guesses about the parents.
-            let ((path, write), snapshots) = (writes.get(index).ok_or(DriverError::MarshallingError)?, listed?);
+            let (path, write) = writes.get(index).ok_or(DriverError::MarshallingError)?;
+            let snapshots = listed?;
             match (write, error) {
                 (&NEW_PARENT, DriverError::NoNode) if parent_of(path) == self.root => {
                     self.count_round_trip();
@@ -232,7 +234,8 @@ impl NodeTree {
     }
 
     fn transaction<'a>(&self, client: &'a Client, writes: &[(String, NodeWrite<'_>)]) -> DriverResult<MultiWriter<'a>> {
-        let (mut writer, mut bytes) = (client.new_multi_writer(), 0);
+        let mut writer = client.new_multi_writer();
+        let mut bytes = 0;
         for (path, write) in writes {
             bytes += OPERATION_BYTES + path.len();
             match *write {

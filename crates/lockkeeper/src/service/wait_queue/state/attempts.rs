@@ -193,7 +193,8 @@ impl QueueState {
     /// Waits for the first signal after `seen` without a timer, because another waiter polls for this process.
     pub(crate) fn suspend_polling(&mut self, seen: Seen) {
         if self.wanted_channel().is_some_and(|channel| channel.is_live()) {
-            let (until, seen) = (Moment::MAX, Some(seen));
+            let until = Moment::MAX;
+            let seen = Some(seen);
             self.dispatcher.pause = Some(DispatcherPause { until, seen });
         }
     }

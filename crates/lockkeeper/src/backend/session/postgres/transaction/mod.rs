@@ -152,11 +152,13 @@ impl TransactRequest {
             self.locks.push(name());
         }
         if change.if_empty {
-            let (name, if_empty) = (name(), true);
+            let name = name();
+            let if_empty = true;
             self.conditions.push(first_call(ConditionRow::Empty { name, if_empty }));
         }
         if let Some(version) = change.if_record {
-            let (name, version) = (name(), version.unwrap_or(0));
+            let name = name();
+            let version = version.unwrap_or(0);
             self.conditions.push(first_call(ConditionRow::Record { name, version }));
         }
         for key in change.remove.iter().map(RowKey::of) {
@@ -245,7 +247,8 @@ impl TransactBatch {
         fn append<T>(all: &mut Vec<CallRow<T>>, rows: Vec<CallRow<T>>, call: usize) {
             all.extend(rows.into_iter().map(|CallRow { row, .. }| CallRow { call, row }));
         }
-        let (own, call) = (&mut self.request, self.reads.len());
+        let own = &mut self.request;
+        let call = self.reads.len();
         self.typed = TypedProcedure::of(&next).filter(|typed| call == 0 || self.typed == Some(*typed));
         for CallRow { row, .. } in &mut next.additions {
             row.turn = self.writers.get(&row.name).copied().unwrap_or(0);

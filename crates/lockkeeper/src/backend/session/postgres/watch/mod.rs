@@ -65,7 +65,9 @@ impl Drop for WatchRegistration<'_> {
         table.observers -= u32::from(watch.0 == 0);
         let Some(name) = table.names.get_mut(key) else { return };
         if let Some(watch) = name.watches.remove(watch).filter(|watch| watch.is_waiting) {
-            let (ahead, holder, moved) = (watch.entries.first().map(RowKey::numbers), name.holder, name.moved);
+            let ahead = watch.entries.first().map(RowKey::numbers);
+            let holder = name.holder;
+            let moved = name.moved;
             if table.interrupted.len() >= ROWS_PER_POLL {
                 table.interrupted.clear();
             }
@@ -101,7 +103,8 @@ impl PolledWatches {
             [_, own] => own.role != Role::Permit,
             _ => false,
         };
-        let ((event, ended), position) = (oneshot::channel(), entries.last().map_or(0, |own| own.position));
+        let (event, ended) = oneshot::channel();
+        let position = entries.last().map_or(0, |own| own.position);
         let registration = {
             let mut table = lock(&self.table);
             table.last_number += 1;
@@ -189,7 +192,8 @@ impl PolledWatches {
 
     pub(super) async fn keep_polling(&self, calls: &CallQueue) {
         loop {
-            let (started, (keys, entries)) = (Instant::now(), self.take_due());
+            let started = Instant::now();
+            let (keys, entries) = self.take_due();
             if keys.is_empty() {
                 let due = lock(&self.table).next_due();
                 match due {
@@ -211,7 +215,10 @@ impl PolledWatches {
 
     /// Once a name is due, its poll includes those that would be due soon, so that one request serves many.
     fn take_due(&self) -> (Vec<PolledKey>, Vec<RowKey>) {
-        let (mut keys, mut entries, table, now) = (Vec::new(), Vec::new(), &mut *lock(&self.table), Instant::now());
+        let mut keys = Vec::new();
+        let mut entries = Vec::new();
+        let table = &mut *lock(&self.table);
+        let now = Instant::now();
         // The holders get a share first, so that no number of waiters keeps them from learning of a loss.
         for (schedule, rows) in [(1, ROWS_PER_POLL / 4), (0, ROWS_PER_POLL), (1, ROWS_PER_POLL)] {
             while let Some((due, key)) = table.schedules[schedule].first().cloned()
