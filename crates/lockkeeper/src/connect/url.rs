@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::spelling::nearest;
 use crate::error::{Error, InvalidInput};
 
 /// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
@@ -173,32 +172,19 @@ fn without_parameter(url: &str, unwanted: &str) -> String {
 
 /// Adds a parameter to a valid URL, or to each URL of a quorum, unless it is there already.
 pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
+    let has_parameter = |url: &str| without_parameter(url, name) != url;
+    if quorum_urls(url).map_or(has_parameter(url), |nodes| nodes.split_whitespace().any(has_parameter)) {
+        return url.to_owned();
+    }
     if let Some(nodes) = quorum_urls(url) {
-        if nodes.split_whitespace().any(|node| split_off_parameter(node, name).1) {
-            return url.to_owned();
-        }
         let nodes = Vec::from_iter(nodes.split_whitespace().map(|node| or_parameter(node, name, value)));
         return format!("quorum:{}", nodes.join(" "));
-    }
-    if split_off_parameter(url, name).1 {
-        return url.to_owned();
     }
     let separator = if url.contains('?') { '&' } else { '?' };
     format!(
         "{url}{separator}{name}={}",
         utf8_percent_encode(value, NON_ALPHANUMERIC)
     )
-}
-
-/// Returns the URL without a parameter, and whether it had that.
-pub(crate) fn split_off_parameter(url: &str, unwanted: &str) -> (String, bool) {
-    let (address, query) = url.split_once('?').unwrap_or((url, ""));
-    let is_unwanted = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| name == unwanted);
-    match query.split('&').partition::<Vec<_>, _>(is_unwanted) {
-        (found, _) if found.is_empty() => (url.to_owned(), false),
-        (_, kept) if kept.is_empty() => (address.to_owned(), true),
-        (_, kept) => (format!("{address}?{}", kept.join("&")), true),
-    }
 }
 
 /// A user and a password, each of which may be missing.
@@ -249,10 +235,7 @@ impl UrlParameters {
                 let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
                 let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
-                let advice = match nearest(&name, &known) {
-                    Some(nearest) => format!("did you mean {nearest}?"),
-                    None => format!("the known ones are {}", listed.join(", ")),
-                };
+                let advice = format!("the known ones are {}", listed.join(", "));
                 return Err(invalid(format!(
                     "unknown parameter{}; {advice}",
                     quoted.unwrap_or_default()

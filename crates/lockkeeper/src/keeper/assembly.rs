@@ -10,7 +10,7 @@ use super::{Keeper, KeeperBuilder};
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
 use crate::connect::url::{invalid, missing_feature, store_of};
-use crate::engine::Engine;
+use crate::engine::{Engine, StepError};
 use crate::error::Error;
 use crate::service::Core;
 use crate::service::executor::Executor;
@@ -38,7 +38,9 @@ impl KeeperBuilder {
         if ManualClock::of(&*clock).is_some() {
             return Err(invalid("a server cannot follow a ManualClock; use the embedded engine"));
         }
-        Ok((keeper_thread()?, clock))
+        let thread = Executor::thread().map_err(|error| StepError::not_sent(error.to_string()));
+        let executor = thread.map_err(|error| error.into_nameless_error("starting the keeper's thread"))?;
+        Ok((executor, clock))
     }
 
     pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_limit: Duration) -> Keeper {
@@ -58,15 +60,6 @@ impl Keeper {
             Ok(self)
         })
     }
-}
-
-fn keeper_thread() -> Result<Executor, Error> {
-    Executor::thread().map_err(|error| Error::Unreachable {
-        doing: "starting the keeper's thread",
-        name: None,
-        detail: error.to_string(),
-        effect: crate::error::Effect::None,
-    })
 }
 
 #[cfg(test)]

@@ -322,7 +322,8 @@ impl Attempt {
     ///
     /// Returns `None` if the server must confirm the grant. A request with the same owner id then gets the full lease.
     pub(super) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
-        let (terms, life) = (&self.spec.terms, remote.life);
+        let terms = &self.spec.terms;
+        let life = remote.life;
         // The holder of a fixed lease relies on all of it, so a provisional lease is not enough.
         if !terms.lease.is_renewed() || remote.block > self.step.block {
             return None;

@@ -34,7 +34,7 @@ pub(crate) use self::node::QuorumNode;
 use self::owner_state::OwnerStates;
 use crate::backend::redis::QuorumConfig;
 use crate::backend::redis::listing::ScanPosition;
-use crate::backend::request_on;
+use crate::backend::{on_any_runtime, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
@@ -49,6 +49,9 @@ use crate::error::Error;
 const CONNECT_GRACE: Duration = Duration::from_millis(50);
 
 const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
+
+/// Why a quorum stores no other object. A node that was unreachable would keep an old queue, count or term.
+const ONLY_MUTEXES: &str = "its state would have to be the same on all nodes; use an ordinary mutex, or one server";
 
 /// Keeps the state on several independent masters.
 pub(crate) struct QuorumEngine {
@@ -210,36 +213,6 @@ fn perform(
     })
 }
 
-/// Why a quorum cannot store an object, if it cannot.
-fn refusal(kind: ObjectKind) -> Option<&'static str> {
-    Some(match kind {
-        ObjectKind::Mutex => return None,
-        ObjectKind::FencedMutex => {
-            "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise"
-        }
-        ObjectKind::FairMutex => {
-            "its queue would have to be the same on all nodes; use an ordinary mutex, or one server"
-        }
-        ObjectKind::JobLock => "its cooldown would have to end at one moment on all nodes; use one server",
-        ObjectKind::RwLock => {
-            "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server"
-        }
-        ObjectKind::Semaphore | ObjectKind::CountingSemaphore => {
-            "callers with different majorities could together hold more than its permits; use one server"
-        }
-        ObjectKind::Election => {
-            "its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"
-        }
-        ObjectKind::Latch => {
-            "a node that was unreachable would keep an old count, so majorities could disagree; use one server"
-        }
-        ObjectKind::Barrier => {
-            "a node that was unreachable would keep an old round, so majorities could disagree; use one server"
-        }
-        _ => "it needs a single master; use an ordinary mutex, or one server",
-    })
-}
-
 impl Engine for QuorumEngine {
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.quorum.clock
@@ -259,14 +232,8 @@ impl Engine for QuorumEngine {
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        Box::pin(async move {
-            let work = perform(Arc::clone(&self.quorum), lane, step, limit);
-            if Handle::try_current().is_ok() {
-                return work.await;
-            }
-            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
-            request_on(&self.quorum.keeper, work).await
-        })
+        let work = perform(Arc::clone(&self.quorum), lane, step, limit);
+        Box::pin(on_any_runtime(&self.quorum.keeper, work))
     }
 
     /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.
@@ -297,7 +264,7 @@ impl Engine for QuorumEngine {
 
     fn support(&self, target: &Target) -> Support {
         Support {
-            refusal: refusal(target.spec.kind),
+            refusal: (target.spec.kind != ObjectKind::Mutex).then_some(ONLY_MUTEXES),
             hands_off_remotely: false,
             ..Support::of(target.spec)
         }

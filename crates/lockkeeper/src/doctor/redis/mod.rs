@@ -51,7 +51,7 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
 /// The diagnoses of a deployment, and the masters that replied.
 type Diagnosed = (Vec<Diagnosis>, Masters);
 
-/// Checks which guarantee a deployment gives, and what weakens it. This only reads, and takes about a second.
+/// Checks which guarantee a deployment gives, and what weakens it. This only reads.
 ///
 /// For a quorum or a cluster, the first diagnosis covers the whole deployment. One for each master follows, including
 /// cluster masters that the URL does not name. An unreachable master is then a finding, not an error.
@@ -84,7 +84,8 @@ fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis,
         let mut out = Findings::default();
         CHECKS.iter().for_each(|check| check(&facts, &mut out));
         let (program, version) = facts.program_and_version();
-        let (version, guarantee) = (format!("{program} {version}"), guarantee::of_server(&facts));
+        let version = format!("{program} {version}");
+        let guarantee = guarantee::of_server(&facts);
         Ok((Diagnosis::new(config.server(), version, guarantee, out), Some(facts)))
     })
 }

@@ -10,7 +10,6 @@ use crate::engine::Cause;
 /// The replies of all configured sentinels to `SENTINEL MASTER`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentinelSurvey {
-    pub(super) configured: usize,
     /// The addresses of the sentinels that did not reply.
     pub(super) silent: Vec<String>,
     /// How many sentinels replied with an error, usually for lack of a permission.
@@ -29,18 +28,13 @@ pub(super) struct SentinelView {
     pub(super) others: usize,
     /// The last known number of replicas, including unreachable ones.
     pub(super) replicas: u64,
-    /// Whether it considers the master down.
-    pub(super) is_down: bool,
 }
 
 impl SentinelSurvey {
     /// Queries all sentinels concurrently. Returns `None` if the URL names none.
     pub(super) async fn of(config: &RedisConfig) -> Option<Self> {
         let answers = sentinel::ask_each(config).await?;
-        let mut survey = Self {
-            configured: answers.len(),
-            ..Self::default()
-        };
+        let mut survey = Self::default();
         for (server, answer) in answers {
             match answer.map(parse_view) {
                 Ok(Some(view)) => survey.views.push(view),
@@ -60,6 +54,5 @@ fn parse_view(reply: Value) -> Option<SentinelView> {
         quorum: usize::try_from(number("quorum")?).ok()?,
         others: usize::try_from(number("num-other-sentinels")?).ok()?,
         replicas: number("num-slaves")?,
-        is_down: fields.get("flags")?.split(',').any(|flag| flag.ends_with("_down")),
     })
 }

@@ -152,8 +152,7 @@ impl Connection {
         reply: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, StepError> {
         let began = Instant::now();
-        let timed_out =
-            |_| StepError::possible(Cause::no_reply("answer", self.server.config.server(), began.elapsed()));
+        let timed_out = |_| StepError::no_answer(self.server.config.server(), began.elapsed());
         timeout_at(until, reply).await.map_err(timed_out)?
     }
 
@@ -202,7 +201,8 @@ impl Connection {
 
     /// Like [`request_all`](Self::request_all), but the caller enforces the time limit.
     pub(super) fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
-        let (mut driver, count) = (self.driver.multiplexed.clone(), commands.len());
+        let mut driver = self.driver.multiplexed.clone();
+        let count = commands.len();
         Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
     }
 
@@ -244,5 +244,5 @@ fn not_loaded(script: &Script) -> StepError {
          run \"lockkeeper scripts load\" after each restart and failover",
         script.name()
     );
-    StepError::none(Cause::Refused(Refusal::ScriptMissing, message))
+    StepError::refused(Refusal::ScriptMissing, message)
 }
