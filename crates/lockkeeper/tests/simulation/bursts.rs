@@ -211,8 +211,8 @@ async fn a_try_is_repeated_while_the_server_answers_others() {
     client.link.on(acquires("b")).black_hole();
     let (ended, took) = timed(client.mutex("b").try_lock()).await;
     assert!(ended.unwrap_err().is_unreachable());
-    // It does not sleep for a retry that would come too late.
-    assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
+    // A later grant would have lost more than a quarter of the time until its deadline.
+    assert_eq!(took, ms(7_175));
 }
 
 /// A batch job takes the same names in each round, so a caller waits for every one of the releases.
