@@ -159,6 +159,7 @@ impl Release {
     }
 
     /// Whether Redis may first try a cheaper request than the general script.
+    #[cfg(feature = "redis")]
     pub(crate) fn may_skip_general_script(&self) -> bool {
         let is_mutex = [&super::MUTEX, &super::PLAIN_MUTEX].contains(&self.target.spec);
         is_mutex && self.is_uncontended && self.unanswered.is_none()

@@ -21,7 +21,7 @@ pub(crate) struct Executor {
     handle: Handle,
     stop: Option<Arc<Notify>>,
     /// Whether requests need no runtime, so that a task can begin on the thread that spawns it.
-    pub(super) is_eager: bool,
+    is_eager: bool,
 }
 
 impl Executor {

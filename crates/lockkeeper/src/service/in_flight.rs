@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, SetOnce};
 
-use super::{Core, lock};
+use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::engine::Target;
@@ -72,7 +72,6 @@ impl Core {
 }
 
 /// One of the [`InFlightReleases`]. Dropping it ends the release.
-#[derive(Debug)]
 pub(super) struct PendingRelease {
     all: Arc<InFlightReleases>,
     target: Arc<Target>,
@@ -96,9 +95,17 @@ pub(crate) struct TaskCount {
 
 impl TaskCount {
     /// Counts a task until the returned value is dropped.
-    pub(super) fn begin(self: &Arc<Self>) -> RunningTask {
+    pub(super) fn begin(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
         *lock(&self.count) += 1;
-        RunningTask(Arc::clone(self))
+        let tasks = Arc::clone(self);
+        OnDrop::new(move || {
+            let mut count = lock(&tasks.count);
+            *count -= 1;
+            if *count == 0 {
+                drop(count);
+                tasks.idle.notify_waiters();
+            }
+        })
     }
 
     pub(crate) fn running(&self) -> usize {
@@ -113,21 +120,6 @@ impl TaskCount {
                 return;
             }
             idle.await;
-        }
-    }
-}
-
-/// One task of a [`TaskCount`].
-#[derive(Debug)]
-pub(super) struct RunningTask(Arc<TaskCount>);
-
-impl Drop for RunningTask {
-    fn drop(&mut self) {
-        let mut count = lock(&self.0.count);
-        *count -= 1;
-        if *count == 0 {
-            drop(count);
-            self.0.idle.notify_waiters();
         }
     }
 }

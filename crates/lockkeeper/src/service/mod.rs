@@ -42,7 +42,7 @@ use self::processes::{OwnRecord, ProcessCache};
 use self::renewal::Renewal;
 use self::sets::Searches;
 use self::traffic::TrafficTable;
-use self::wait_queue::{DroppedGuards, QueueRegistry};
+use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment};
 use crate::base::limits::{Patience, RESPONSE_LIMIT, UNREACHABLE_AFTER, limit_after};
 use crate::base::lock;
@@ -79,7 +79,6 @@ pub(crate) struct Core {
     pub(crate) carried: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
     releases: Arc<InFlightReleases>,
-    dropped: DroppedGuards,
     traffic: Arc<TrafficTable>,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
@@ -251,7 +250,6 @@ impl Core {
             carried: Arc::default(),
             time,
             releases: Arc::default(),
-            dropped: DroppedGuards::default(),
             traffic,
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),

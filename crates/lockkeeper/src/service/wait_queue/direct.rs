@@ -96,9 +96,6 @@ impl WaitQueue {
     /// Waits until a direct attempt may be sent.
     async fn admitted(self: &Arc<Self>, server: &ServerTraffic) {
         server.has_room().await;
-        if let Some(_slot) = server.direct_slot() {
-            self.send_collected().await;
-        }
         // Earlier releases of this process may be on another connection. Do not overtake them.
         self.core.releases_settled(&self.target).await;
         // A caller that locks again and again must not starve other processes.

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::WaitQueue;
-use super::revocation::Revocation;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::limits::{NO_REPLY_AFTER, Patience};
@@ -141,7 +140,7 @@ impl GuardInner {
 impl Drop for GuardInner {
     fn drop(&mut self) {
         if self.unlock_locally() == Ok(None) {
-            self.queue.release_dropped(&self.hold);
+            self.queue.release_in_background(&self.hold);
         }
     }
 }
@@ -199,7 +198,7 @@ impl WaitQueue {
         let answer = answer?;
         self.released(Some(answer.reply));
         if answer.open_for.is_some() {
-            Revocation::of_hold(self, hold).follow(&answer);
+            self.revoke_released(hold, &answer);
         }
         Ok(answer.reply)
     }

@@ -13,7 +13,6 @@ mod closing;
 mod conversion;
 mod direct;
 mod dispatcher;
-mod dropped;
 mod guard;
 mod poll_order;
 mod registry;
@@ -34,7 +33,6 @@ use tracing::Instrument;
 
 pub(crate) use self::closing::ClosingQueue;
 use self::closing::WithdrawalFlush;
-pub(super) use self::dropped::DroppedGuards;
 pub(crate) use self::guard::GuardInner;
 use self::poll_order::PollOrder;
 use self::registry::QueueKey;

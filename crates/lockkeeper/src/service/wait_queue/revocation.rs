@@ -18,7 +18,6 @@ use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::flush::Unflushed;
 use crate::service::hold::Hold;
-use crate::service::in_flight::{PendingRelease, RunningTask};
 use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
 
@@ -51,6 +50,14 @@ impl WaitQueue {
         Revocation::of_hold(self, hold).in_order().after_fault().start();
     }
 
+    /// Revokes the owner id of a hold whose release was answered, but is not final.
+    pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
+        let mut revocation = Revocation::of_hold(self, hold).after_fault();
+        // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
+        revocation.only_repeats = answer.outvotes_leftovers;
+        revocation.start();
+    }
+
     /// Revokes the owner id of a hold that is already lost or converted.
     pub(super) fn revoke_hold(self: &Arc<Self>, hold: &Hold) {
         Revocation::of_hold(self, hold).after_fault().start();
@@ -69,11 +76,10 @@ impl WaitQueue {
 }
 
 /// The background task that removes everything an owner id has, or may still get, on the server.
-#[derive(Debug)]
 #[must_use = "a revocation does nothing until it is started"]
 pub(super) struct Revocation {
     queue: Arc<WaitQueue>,
-    pub(super) release: Release,
+    release: Release,
     requests: Arc<InFlightRequests>,
     lease: Duration,
     /// When the key has expired even if no release arrives.
@@ -88,9 +94,6 @@ pub(super) struct Revocation {
     caller: Option<oneshot::Sender<Option<Released>>>,
     /// Delays the exit of the process until the first reply.
     unflushed: Option<Unflushed>,
-    /// Delays direct attempts until the first request has ended, whether or not it is answered.
-    pending: Option<PendingRelease>,
-    _running: RunningTask,
 }
 
 impl Revocation {
@@ -106,12 +109,10 @@ impl Revocation {
             queue_waits: false,
             caller: None,
             unflushed: None,
-            pending: None,
-            _running: queue.core.revocations.begin(),
         }
     }
 
-    pub(super) fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
+    fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
         Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
     }
 
@@ -129,28 +130,9 @@ impl Revocation {
     }
 
     /// Marks a release that is not the ordinary end of its hold. It may find nothing, so it takes the general script.
-    pub(super) const fn after_fault(mut self) -> Self {
+    const fn after_fault(mut self) -> Self {
         self.release.is_uncontended = false;
         self
-    }
-
-    /// Goes on from the answer to a release that a caller has sent. Repeats the release unless that answer is final.
-    pub(super) fn follow(mut self, answer: &Answer<Released>) {
-        self.report(Some(answer.reply));
-        if answer.open_for.is_some() {
-            self.pending = None;
-            // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
-            self.only_repeats = answer.outvotes_leftovers;
-            self.after_fault().start();
-        }
-    }
-
-    /// Makes direct attempts and the exit of the process wait for this release.
-    pub(super) fn announce(&mut self) {
-        if !self.only_repeats && self.pending.is_none() {
-            self.unflushed = self.queue.core.flush.begin();
-            self.pending = Some(self.queue.core.releases.begin(&self.release.target, Moment::MAX));
-        }
     }
 
     pub(super) fn start(mut self) {
@@ -160,14 +142,19 @@ impl Revocation {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
             return self.report(Some(Released::NotThere));
         }
-        self.announce();
         let core = Arc::clone(&self.queue.core);
+        let running = core.revocations.begin();
+        if !self.only_repeats {
+            self.unflushed = core.flush.begin();
+        }
         let server = core.server_of(&self.release.target.name);
-        let first = self.pending.take().map(|pending| (pending, server.add_to_backlog()));
+        let register = || core.releases.begin(&self.release.target, Moment::MAX);
+        let first = (!self.only_repeats).then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let mut backoff = Backoff::new();
             let mut next = Some(core.clock_now());
+            // Direct attempts wait only for the first request, whether or not it is answered.
             if let Some(_pending) = first {
                 let _slot = server.slot(RequestClass::Release).await;
                 next = self.send(&mut backoff).boxed().await;
@@ -187,6 +174,7 @@ impl Revocation {
                 };
             }
             self.report(None);
+            drop(running);
         });
         core.executor.spawn_short(task);
     }

@@ -2,7 +2,6 @@
 
 mod cancelled;
 mod clocks;
-mod dropped;
 mod failovers;
 mod late_grants;
 mod local_handoff;
