@@ -10,6 +10,7 @@ pub(crate) mod credentials;
 mod options;
 mod race;
 mod search;
+mod spelling;
 #[cfg(test)]
 mod tests;
 mod tls;

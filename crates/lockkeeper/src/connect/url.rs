@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use super::spelling::nearest;
 use crate::error::{Error, InvalidInput};
 
 /// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
@@ -235,7 +236,10 @@ impl UrlParameters {
                 let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
                 let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
-                let advice = format!("the known ones are {}", listed.join(", "));
+                let advice = match nearest(&name, &known) {
+                    Some(nearest) => format!("did you mean {nearest}?"),
+                    None => format!("the known ones are {}", listed.join(", ")),
+                };
                 return Err(invalid(format!(
                     "unknown parameter{}; {advice}",
                     quoted.unwrap_or_default()
