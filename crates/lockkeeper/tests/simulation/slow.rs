@@ -161,6 +161,16 @@ async fn an_unanswered_wait_times_out_only_at_its_own_limit() {
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
+#[test(paused, model = Flavour::ALL)]
+async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, SlowStore::Session(flavour));
+    // Opening the session and reading the latch take longer together than the first request may.
+    let _slow = link.on(Matcher::requests()).delay_replies(ms(1_500));
+    let (end, took) = timed(keeper.latch("a").wait()).await;
+    assert!(end.is_ok() && took < secs(5), "{end:?} after {took:?}");
+}
+
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
 async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore) {
     for outage in [20, 59, 61, 95, 200].map(secs) {

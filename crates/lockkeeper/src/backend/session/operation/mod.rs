@@ -148,9 +148,10 @@ impl RecordWriter {
         for (operation, reply) in take(&mut self.queue) {
             // A participant that gives up must break the barrier, however slow its arrival is.
             let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
+            let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
             match self.results.get(&operation.idempotency_key) {
                 Some((result, _)) => drop(reply.send(result.clone())),
-                None if reply.is_closed() && !is_arrival => {}
+                None if reply.is_closed() && !is_arrival && !is_retried_query => {}
                 None => self.queue.push((operation, reply)),
             }
         }
@@ -233,7 +234,11 @@ impl RecordWriter {
         let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
             match outcome.transpose() {
-                Some(result) => drop(reply.send(result)),
+                Some(result) => match reply.send(result) {
+                    // The request has timed out, and on a slow server a new read for its retry would do so too.
+                    Err(result) if operation.action.is_query() => self.keep_for_retry(&operation, result),
+                    _ => {}
+                },
                 None => self.queue.push((operation, reply)),
             }
         }
@@ -314,9 +319,13 @@ impl RecordWriter {
         let Some(result) = outcome.transpose() else { return };
         let has_ended = matches!(result, Ok(Outcome::ParticipantState(state)) if barrier::has_ended(state));
         if has_ended || operation.action.is_change() {
-            let caller = Arc::downgrade(&operation.requests);
-            self.results.insert(operation.idempotency_key.clone(), (result, caller));
+            self.keep_for_retry(operation, result);
         }
+    }
+
+    fn keep_for_retry(&mut self, operation: &Operation, result: Result<Outcome, StepError>) {
+        let caller = Arc::downgrade(&operation.requests);
+        self.results.insert(operation.idempotency_key.clone(), (result, caller));
     }
 
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
