@@ -236,8 +236,8 @@ impl Attempt {
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
-            // The lease counts from the first request, so a much later grant is worth less than a new attempt.
-            let useful = (self.spec.terms.trusted() / 4).max(settings.response_limit);
+            // The lease counts from the first request, so a grant must arrive before its first renewal is due.
+            let useful = (self.spec.terms.trusted() / 3).max(settings.response_limit);
             let window = useful.min(settings.unreachable_after).min(RETRY_WINDOW);
             let is_retried = if self.has_successor {
                 may_find_own_grant

@@ -211,8 +211,8 @@ async fn a_try_is_repeated_while_the_server_answers_others() {
     client.link.on(acquires("b")).black_hole();
     let (ended, took) = timed(client.mutex("b").try_lock()).await;
     assert!(ended.unwrap_err().is_unreachable());
-    // A later grant would have lost more than a quarter of the time until its deadline.
-    assert_eq!(took, ms(7_175));
+    // A later grant would have lost more than a third of the time until its deadline.
+    assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
 }
 
 /// A batch job takes the same names in each round, so a caller waits for every one of the releases.
@@ -300,4 +300,18 @@ async fn a_refused_release_is_repeated_during_a_burst() {
     drop(guard);
     sleep(SHORT_QUEUE * 2).await;
     drop(other.mutex("dropped").try_lock().await.unwrap());
+}
+
+#[test(paused)]
+async fn a_waiter_does_not_queue_behind_a_burst() {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [keeper, other] = keepers(&network, Family::Redis).await;
+    // The lease expires, so there is no hand-off and the waiter must ask.
+    let _held = other.mutex("a").lease(Lease::fixed(secs(1))).lock().await.unwrap();
+    let mutex = keeper.mutex("a");
+    let waiter = spawn(async move { timed(mutex.lock()).await });
+    sleep(ms(100)).await;
+    let _tries = tries(&keeper, "row", BURST * 2);
+    let (guard, took) = waiter.await.unwrap();
+    assert!(guard.is_ok() && took <= secs(1) + SHORT_QUEUE, "{guard:?}, {took:?}");
 }

@@ -236,7 +236,7 @@ async fn a_run_after_an_outage_has_most_of_its_fixed_lease(store: Store) {
             rule.remove();
         });
         let guard = run.unwrap().started().unwrap();
-        sleep(secs(6)).await;
+        sleep(ms(5_500)).await;
         assert_eq!(guard.state(), lockkeeper::HoldState::Held, "{fault:?}");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
-use crate::base::limits::{Patience, RETRY_WINDOW};
+use crate::base::limits::{NO_REPLY_AFTER, Patience, RETRY_WINDOW};
 use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::{Effect, Error};
 use crate::service::Settings;
@@ -143,8 +143,10 @@ impl QueueState {
         let mut silence = settings.unreachable_after;
         if let Some(failures) = self.failures.as_ref().filter(|_| request.budget == Budget::Unlimited) {
             // Stop when the server counts as unreachable, but leave it some time to reply.
-            let left = failures.since().plus(silence).since(now);
-            silence = left.max(settings.response_limit / 4);
+            silence = failures.since().plus(silence).since(now);
+            if silence < NO_REPLY_AFTER {
+                silence = silence.max(settings.response_limit / 4);
+            }
         }
         Patience::for_silence(silence, now)
     }
