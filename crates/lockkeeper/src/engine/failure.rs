@@ -40,6 +40,7 @@ pub(crate) enum Cause {
     )]
     ResultLost,
     /// TLS failed, usually because one side rejected the other's certificate.
+    #[cfg_attr(not(feature = "tls-no-provider"), allow(dead_code))]
     Tls(TlsFault, String),
     /// The server replied with an error.
     Refused(Refusal, String),
