@@ -377,9 +377,9 @@ async fn a_full_server_is_reported_and_waited_for() {
     );
     assert!(reported, "{error:?}");
     drop(bed.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
-    // Break the keeper's connections and leave no room for new ones.
-    bed.proxy().reset_all();
+    // The limit comes first, because the release of that guard reconnects at once.
     limit(&mut admin, 1).await;
+    bed.proxy().reset_all();
     let waiting = locking(&bed.mutex(&keeper, "outside").max_wait(SOON));
     let before = bed.proxy().connections();
     wait_until("two attempts to connect", SOON, async || {
