@@ -216,13 +216,18 @@ async fn a_short_period_after_a_cancelled_call_is_no_outage(store: Store) {
 /// Its request would be revoked, but could first refuse the machines of the next period.
 #[test(paused)]
 async fn a_machine_that_was_frozen_beyond_its_period_sends_no_request() {
-    let machine = Fleet::on(None, 1).machine();
-    machine.link.on(acquires("job")).times(1).refuse(Refusal::Durability);
-    let mut starting = Box::pin(starts(&machine.job));
-    assert!(tokio::time::timeout(ms(5), &mut starting).await.is_err());
-    sleep(PERIOD).await;
-    assert!(starting.await.is_err());
-    assert_eq!(machine.link.count(&acquires("job")), 1);
+    // Between two requests of the first attempt, and between two attempts.
+    for frozen_after in [ms(5), ms(2_003)] {
+        let machine = Fleet::on(None, 1).machine();
+        let job = machine.job.at_most(secs(3));
+        let _refusing = machine.link.on(acquires("job")).refuse(Refusal::Durability);
+        let mut starting = Box::pin(starts(&job));
+        assert!(tokio::time::timeout(frozen_after, &mut starting).await.is_err());
+        let sent = machine.link.count(&acquires("job"));
+        sleep(PERIOD).await;
+        assert!(starting.await.is_err());
+        assert_eq!(machine.link.count(&acquires("job")), sent, "{frozen_after:?}");
+    }
 }
 
 #[test(paused, model = STORES)]

@@ -276,3 +276,20 @@ async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
         assert!(error.to_string().contains("timed out after 10"), "{error}");
     }
 }
+
+/// New callers keep the wait queue alive, and with it the memory of the outage.
+#[test(paused, model = models())]
+async fn a_server_that_is_slow_after_a_long_outage_serves_a_steady_stream_of_callers(store: SlowStore) {
+    let (_seeded, network) = (seed(1), Network::new());
+    let [(keeper, link), _] = keepers(&network, store);
+    link.set_latency(ms(400));
+    link.partition_for(secs(20));
+    let mut callers = tokio::task::JoinSet::new();
+    for _ in 0..200 {
+        let mutex = keeper.mutex("a");
+        callers.spawn(async move { mutex.lock().await.map(drop) });
+        sleep(ms(200)).await;
+    }
+    let mut results = std::iter::from_fn(|| callers.try_join_next());
+    assert!(results.any(|result| result.unwrap().is_ok()));
+}
