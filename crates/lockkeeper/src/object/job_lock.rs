@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
-use crate::base::limits::{Backoff, NO_REPLY_AFTER, Patience};
+use crate::base::limits::{Backoff, MIN_POLL_PAUSE, NO_REPLY_AFTER, Patience};
 use crate::engine::{Layout, job_lock_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -235,17 +235,24 @@ async fn try_through_outage(queue: &Arc<WaitQueue>, request: &Request) -> Result
     let mut backoff = Backoff::new();
     let mut refusal = None;
     loop {
-        let result = queue.acquire_with(request, Patience::until(end, core.now())).await;
+        let asked = core.now();
+        let result = queue.acquire_with(request, Patience::until(end, asked)).await;
         let was_slow = core.now().since(started) > NO_REPLY_AFTER;
         match &result {
             // A refusal without an end may come from a machine that this one's slow attempt has just refused.
             Err(busy @ Error::Busy { time_left: None, .. }) if was_slow => refusal = Some(busy.clone()),
-            Err(error) if error.is_retryable() && !error.is_contention() => {}
+            Err(error) if error.is_retryable() && !error.is_contention() => {
+                // An earlier refusal stands only if this try was cut short.
+                refusal.take_if(|_| core.now().since(asked) >= settings.response_limit);
+                // Until it is revoked, a lost grant would refuse the next try like the run of another machine.
+                while queue.is_releasing() && core.now() < end {
+                    core.sleep_until(core.now().plus(MIN_POLL_PAUSE).min(end)).await;
+                }
+            }
             _ => return result,
         }
         core.sleep_until(core.now().plus(backoff.next()).min(end)).await;
         if core.now() >= end {
-            // The last try may only have been cut short.
             return refusal.map_or(result, Err);
         }
     }

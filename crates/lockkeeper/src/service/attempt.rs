@@ -236,9 +236,12 @@ impl Attempt {
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
+            let mut window = settings.unreachable_after.min(RETRY_WINDOW);
             // The lease counts from the first request, so a grant must arrive before its first renewal is due.
-            let useful = (self.spec.terms.trusted() / 3).max(settings.response_limit);
-            let window = useful.min(settings.unreachable_after).min(RETRY_WINDOW);
+            // A conversion goes on, because giving up would cost the old hold.
+            if self.step.from.is_none() {
+                window = window.min((self.spec.terms.trusted() / 3).max(settings.response_limit));
+            }
             let is_retried = if self.has_successor {
                 may_find_own_grant
             } else {

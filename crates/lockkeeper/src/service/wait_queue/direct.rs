@@ -66,7 +66,12 @@ impl WaitQueue {
             }),
         };
         if queued.is_err() && attempt.needs_revocation() {
-            self.revoke(&attempt);
+            // A job with a period tries again. Any other failed call must not delay the waiters.
+            if request.spec.period.is_zero() {
+                self.revoke(&attempt);
+            } else {
+                self.revoke_in_order(&attempt);
+            }
         }
         drop(end_direct);
         self.wait(&queued?, started, patience.deadline).await

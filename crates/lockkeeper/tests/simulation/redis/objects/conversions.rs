@@ -44,6 +44,19 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
     nothing_is_left_of(&bed, "a").await;
 }
 
+#[test(paused, model = [Upgrade, Downgrade])]
+async fn a_conversion_outlasts_an_outage_that_its_hold_survives(conversion: Conversion) {
+    let bed = bed();
+    let client = bed.client();
+    let lock = client.rwlock("a").lease(Lease::renewed(secs(9)));
+    let _lost = client.link.on(conversion.requests()).times(2).lose_replies();
+    let state = match conversion {
+        Upgrade => lock.read().await.unwrap().try_upgrade().await.unwrap().state(),
+        Downgrade => lock.write().await.unwrap().downgrade().await.unwrap().state(),
+    };
+    assert_eq!(state, HoldState::Held);
+}
+
 /// Without a reply the client cannot know which hold it has. It relies on neither and releases both.
 #[test(paused, model = [Upgrade, Downgrade])]
 async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
