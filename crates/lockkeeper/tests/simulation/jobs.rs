@@ -1,10 +1,11 @@
 //! Machines start the same job during an outage, on each store. Exactly one of them runs it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{Fault, Link, Matcher};
-use lockkeeper::{Error, JobLock, Keeper, KeeperBuilder, Refusal};
+use lockkeeper::simulation::{Fault, Flavour, Link, Matcher};
+use lockkeeper::{Error, JobLock, Keeper, KeeperBuilder, Lease, Refusal};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
@@ -37,9 +38,9 @@ async fn starts(job: &JobLock) -> Result<bool, Error> {
 }
 
 /// Asserts that no machine fails, and that one runs the job while `outage` passes.
-async fn assert_one_run(fleet: &Fleet, outage: impl Future<Output = ()>, case: &str) {
-    let machines = [(); 3].map(|()| fleet.machine());
-    let (mut runs, ()) = tokio::join!(join_all(machines.iter().map(|machine| starts(&machine.job))), outage);
+async fn assert_one_run(fleet: &Fleet, lease: Lease, outage: impl Future<Output = ()>, case: &str) {
+    let jobs = [(); 3].map(|()| fleet.machine().job.lease(lease));
+    let (mut runs, ()) = tokio::join!(join_all(jobs.iter().map(starts)), outage);
     runs.sort_by_key(|run| run == &Ok(true));
     assert_eq!(runs, [Ok(false), Ok(false), Ok(true)], "{case}");
     sleep(secs(60)).await;
@@ -55,7 +56,7 @@ async fn one_machine_runs_the_job_after_a_freeze(store: Store) {
             sleep(length).await;
             fleet.network.thaw(0);
         };
-        assert_one_run(&fleet, outage, &format!("{length:?}")).await;
+        assert_one_run(&fleet, Lease::default(), outage, &format!("{length:?}")).await;
     }
 }
 
@@ -70,14 +71,15 @@ async fn one_machine_runs_the_job_after_any_retryable_error(store: Store) {
             sleep(secs(4)).await;
             rule.remove();
         };
-        assert_one_run(&fleet, outage, &format!("{fault:?}")).await;
+        assert_one_run(&fleet, Lease::default(), outage, &format!("{fault:?}")).await;
     }
 }
 
 /// Any request may leave a grant that nobody has seen, and that refuses the other machines.
 #[test(paused, model = STORES)]
 async fn one_machine_runs_the_job_after_random_faults(store: Store) {
-    for number in 0..30 {
+    let leases = [Lease::default(), Lease::fixed(secs(10))];
+    for (number, lease) in (0..60).zip(leases.into_iter().cycle()) {
         let fleet = Fleet::on(store, number);
         let end = ms(fastrand::u64(..4_000));
         fleet.network.choose(move |call| {
@@ -93,7 +95,7 @@ async fn one_machine_runs_the_job_after_random_faults(store: Store) {
             ];
             fastrand::choice(faults).filter(|_| call.at < end && fastrand::u8(..4) > 0)
         });
-        assert_one_run(&fleet, async {}, &format!("seed {number}")).await;
+        assert_one_run(&fleet, lease, async {}, &format!("seed {number}")).await;
     }
 }
 
@@ -106,6 +108,26 @@ async fn a_machine_whose_grant_was_lost_runs_the_job() {
     unlucky.link.on(releases("job")).times(3).refuse_connections();
     let (first, second) = tokio::join!(starts(&unlucky.job), starts(&other.job));
     assert_eq!((first, second), (Ok(true), Ok(false)));
+}
+
+/// A short lease ends the first attempt during the outage. The next one must not overtake its revocation.
+#[test(paused, model = STORES)]
+async fn a_machine_whose_grant_was_lost_runs_the_job_under_a_new_owner_id(store: Store) {
+    for seed in 0..20 {
+        let fleet = Fleet::on(store, seed);
+        let job = fleet.machine().job.at_most(secs(10));
+        // Some of these cut the link just after the request that is granted.
+        let last = seed % 4;
+        let sent = AtomicU64::new(0);
+        fleet.network.choose(move |call| {
+            let number = sent.fetch_add(1, Ordering::Relaxed);
+            let is_cut = number > last && call.at < secs(5);
+            (number == last)
+                .then_some(Fault::LoseReply)
+                .or(is_cut.then_some(Fault::RefuseConnection))
+        });
+        assert_eq!(starts(&job).await, Ok(true), "seed {seed}");
+    }
 }
 
 #[test(paused, model = STORES)]
@@ -257,4 +279,19 @@ async fn a_slow_machine_skips_a_run_that_outlasts_its_period(store: Store) {
         slow.link.set_latency(ms(200));
         assert_eq!(starts(&slow.job).await, Ok(false), "seed {seed}");
     }
+}
+
+/// A refusal without an end proves no run, so the caller must hear of the outage that kept it from asking again.
+#[test(paused, model = Flavour::ALL)]
+async fn a_doubtful_refusal_does_not_hide_an_outage(flavour: Flavour) {
+    let fleet = Fleet::on(Some(flavour), 1);
+    let [running, slow] = [(); 2].map(|()| fleet.machine());
+    let _run = running.job.at_least(secs(1)).try_start().await.unwrap();
+    sleep(secs(2)).await;
+    slow.link.set_latency(ms(200));
+    let (outcome, ()) = tokio::join!(starts(&slow.job), async {
+        sleep(secs(4)).await;
+        fleet.network.stop(0);
+    });
+    assert!(outcome.as_ref().is_err_and(Error::is_unreachable), "{outcome:?}");
 }
