@@ -126,6 +126,8 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
             let code = error.code().unwrap_or_default();
             match classify(code, detail).0 {
                 Refusal::Unsupported => without_resp3(config),
+                // Before a login, this is how Valkey 9 answers any command that it does not know.
+                _ if config.sends_password() && detail.starts_with("Authentication required") => without_resp3(config),
                 refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
                     Cause::Refused(refusal, format!("{}: {}", config.server(), login_refused(code, detail)))
                 }
