@@ -331,11 +331,17 @@ impl Attempt {
         if !terms.lease.is_renewed() || remote.block > self.step.block {
             return None;
         }
+        // After so long a wait, the grant may have expired before the last refusal. A step back of the server's clock
+        // would hide that.
+        let certain_life = life - life / 100;
+        if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
+            return None;
+        }
         // Assume the worst: the server ran the last request the moment it was sent, and its clock is 1% fast.
         let left = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(left - left / 100);
         // The first bound covers a delayed notice, the second a step of the server's clock.
-        let left = expires.since(now).min(life - life / 100);
+        let left = expires.since(now).min(certain_life);
         let trusted = left.checked_sub(terms.effective_margin() + Duration::from_millis(2))?;
         (trusted >= life / 4).then(|| Grant {
             since: now,

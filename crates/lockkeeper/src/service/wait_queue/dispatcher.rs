@@ -41,6 +41,7 @@ pub(super) fn start(queue: &Arc<WaitQueue>) {
         subscription: None,
         handoff_subscription: None,
         handoffs_seen: 0,
+        was_handed_off: false,
         position: None,
         starving_id: None,
     };
@@ -55,6 +56,8 @@ struct Dispatcher {
     handoff_subscription: Option<Subscription>,
     /// The signal count of the process channel when it was last read.
     handoffs_seen: u64,
+    /// Whether a hand-off has arrived, even one that a request must confirm.
+    was_handed_off: bool,
     /// Set while a subscribed caller waits for a fair mutex.
     position: Option<PollPosition>,
     /// Identifies this process in a priority on the server.
@@ -148,7 +151,8 @@ impl Dispatcher {
             () = self.queue.empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
-        let was_woken = subscription.is_some_and(|subscription| subscription.channel().messages() > 0);
+        let was_woken =
+            self.was_handed_off || subscription.is_some_and(|subscription| subscription.channel().messages() > 0);
         match (&outcome, &mut self.position) {
             (AttemptOutcome::Failed(_), Some(position)) => position.report_failure(),
             // The server may have lost its queue, and then it will not wake the next waiter either.
@@ -269,7 +273,10 @@ impl Dispatcher {
         };
         // Read the count first, so that a later message ends the next pause.
         self.handoffs_seen = channel.count();
-        let apply = |message: Notice| self.queue.update(|state| state.apply_notice(message, now));
+        let apply = |message: Notice| {
+            self.was_handed_off |= matches!(message, Notice::Granted(..));
+            self.queue.update(|state| state.apply_notice(message, now))
+        };
         std::iter::from_fn(|| channel.next_notice()).find_map(apply)
     }
 
@@ -296,8 +303,11 @@ impl Dispatcher {
         let mut state = lock(&self.queue.state);
         let channel = subscription.channel();
         state.subscribed(topic, channel);
-        // A fair waiter behind another has not missed its turn, so it need not repeat its request.
-        self.leave_polling_to_first(&mut state, Some(channel.seen(true)).filter(|_| channel.messages() == 0));
+        // A fair waiter behind another has not missed its turn, so it need not repeat its request. In a session, it may
+        // have missed the loss of its entry.
+        if target.queues_each_caller() && channel.messages() == 0 {
+            self.leave_polling_to_first(&mut state, Some(channel.seen(true)));
+        }
         drop(state);
         self.subscription = Some(subscription);
     }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::server::{ModelServer, micros};
+use super::server::{EPOCH, ModelServer, micros};
 use super::steps::{describe, detach};
 use super::{ModelOptions, RedisDefect};
 use crate::backend::quorum::NodeEngine;
@@ -151,8 +151,8 @@ impl ModelEngine {
         }
         let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(limit));
         let records = detach(&mut step);
-        // A use-by of 0 would mean that no request is open.
-        let last = micros(use_by).max(1);
+        // A quorum compares this with the stamps of the server.
+        let last = micros(EPOCH.saturating_add(use_by));
         let in_flight = match &step {
             Step::Acquire(_) => vec![records[0].acquiring(sent, last)?],
             _ => Vec::from_iter(records.iter().map(|record| record.sending_until(sent, last))),
@@ -174,7 +174,7 @@ impl ModelEngine {
         }
         let served = result?;
         let open_until = unanswered.map_or(0, |requests| requests.open_until());
-        let open_for = open_until.checked_sub(micros(served.at).max(1));
+        let open_for = open_until.checked_sub(micros(EPOCH + served.at));
         let counts_from_the_answer = self.server.has(RedisDefect::CountsFromTheAnswer);
         let sent = if counts_from_the_answer { self.now() } else { sent };
         Ok(Answer {

@@ -18,7 +18,7 @@ use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, SignalTable, Sub
 use crate::simulation::network::{Link, Network};
 
 /// The server's time when the network is created. It is fixed, so that a run repeats its tokens.
-const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 /// How long the server has been up when the network is created.
 const FIRST_UPTIME: Duration = Duration::from_secs(24 * 60 * 60);

@@ -299,3 +299,13 @@ async fn an_unlock_counts_what_earlier_requests_freed() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Ended));
     assert_eq!(bed.count("a"), 1);
 }
+
+#[test(paused, model = QUORUMS)]
+async fn a_request_that_runs_just_before_its_timeout_is_revoked(nodes: Nodes) {
+    let bed = nodes.bed();
+    let client = bed.client();
+    client.link.on(acquires("a").on_node(0)).delay_requests(ms(1_999));
+    client.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+    sleep(secs(4)).await;
+    assert_eq!(bed.count("a"), 0);
+}

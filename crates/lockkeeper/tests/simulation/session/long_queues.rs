@@ -2,12 +2,12 @@
 
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher, SessionOptions};
-use lockkeeper::{Error, Keeper};
+use lockkeeper::{Error, Keeper, Refusal};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::site::{Process, Site};
-use crate::fixture::{ms, secs, spawn};
+use crate::fixture::{SteeredClock, ms, secs, spawn};
 
 async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
     let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
@@ -111,4 +111,26 @@ async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavou
     let before = reads();
     sleep(secs(34)).await;
     assert_eq!(reads() - before, 1);
+}
+
+/// After a failed first request, a waiter has its position before it has subscribed.
+#[test(paused, model = Flavour::ALL)]
+async fn a_waiter_whose_session_ends_before_it_subscribes_enqueues_again(flavour: Flavour) {
+    let site = Site::on(flavour);
+    let holder = site.process().await;
+    let clock = SteeredClock::running();
+    let builder = Keeper::builder().clock(clock.clone());
+    let other = site.process_with(builder, SessionOptions::default()).await;
+    let held = holder.fair_mutex("a").lock().await.unwrap();
+    let _first = fair_waiters(&other, 1).await;
+    let commits = || other.link.on(Matcher::kind(CallKind::Commit).named("a"));
+    commits().times(1).refuse(Refusal::NotReady);
+    let reply = commits().nth(2).hold_replies();
+    let second = fair_waiters(&other, 1).await.remove(0);
+    assert_eq!(reply.times_fired(), 1);
+    clock.put_forward(secs(31));
+    reply.release();
+    sleep(secs(5)).await;
+    drop(held);
+    timeout(secs(10), second).await.unwrap().unwrap().unwrap();
 }

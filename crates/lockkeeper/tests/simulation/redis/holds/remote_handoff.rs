@@ -242,6 +242,27 @@ async fn a_stale_handoff_message_is_ignored() {
     guard.unlock().await.unwrap();
 }
 
+/// By the server's clock, the refusal then seems older than the hand-off that has expired before it.
+#[test(paused)]
+async fn an_expired_handoff_is_ignored_although_the_clock_has_stepped_back() {
+    let (bed, guard) = held().await;
+    let client = bed.client();
+    let waiter = enqueue(&bed, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
+    let message = client.link.on(Matcher::signals().containing("granted")).hold_replies();
+    let poll = client.link.on(acquires(NAME)).hold_requests();
+    guard.unlock().await.unwrap();
+    sleep(RESERVATION + ms(10)).await;
+    let other = bed.client().mutex(NAME).try_lock().await.unwrap();
+    bed.server().step_clock_back(secs(4));
+    for held_back in [poll, message] {
+        held_back.fired().await;
+        held_back.release();
+        sleep(ms(10)).await;
+    }
+    assert!(!waiter.is_finished(), "two holders");
+    drop(pass(other, waiter).await);
+}
+
 /// A request that arrives after its owner's release must leave no queue entry. Otherwise the lock would be handed to a
 /// waiter that is gone.
 #[test(paused)]
