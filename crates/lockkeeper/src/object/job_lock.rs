@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
-use crate::base::limits::{Backoff, MIN_POLL_PAUSE, NO_REPLY_AFTER, Patience};
+use crate::base::limits::{Backoff, NO_REPLY_AFTER, Patience};
 use crate::engine::{Layout, job_lock_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -244,10 +244,6 @@ async fn try_through_outage(queue: &Arc<WaitQueue>, request: &Request) -> Result
             Err(error) if error.is_retryable() && !error.is_contention() => {
                 // An earlier refusal stands only if this try was cut short.
                 refusal.take_if(|_| core.now().since(asked) >= settings.response_limit);
-                // Until it is revoked, a lost grant would refuse the next try like the run of another machine.
-                while queue.is_releasing() && core.now() < end {
-                    core.sleep_until(core.now().plus(MIN_POLL_PAUSE).min(end)).await;
-                }
             }
             _ => return result,
         }

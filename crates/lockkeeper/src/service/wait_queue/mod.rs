@@ -311,11 +311,6 @@ impl WaitQueue {
         lock(&self.state).begin_release(now);
     }
 
-    /// Whether such a release still waits for its first reply.
-    pub(crate) fn is_releasing(&self) -> bool {
-        lock(&self.state).is_releasing()
-    }
-
     /// Reports the first reply to a release, or `None` if the client stopped trying.
     fn released(self: &Arc<Self>, reply: Option<Released>) {
         let now = self.core.clock_now();
