@@ -153,10 +153,11 @@ impl QueueState {
 
     /// The failed or unanswered requests on which the waiters depend.
     pub(crate) fn trouble(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
-        let since = match self.shared_hold().map(|hold| (hold.state(now), hold.grant.since)) {
+        let since = match self.shared_hold().map(|hold| (hold.state(now), hold)) {
             // A waiter behind a local holder needs the server only for the renewals of that hold.
-            Some((HoldState::Held, _)) => return None,
-            Some((HoldState::Doubtful, since)) => since,
+            // They begin once its caller has picked it up.
+            Some((HoldState::Doubtful, hold)) if hold.is_picked_up.load(Ordering::Acquire) => hold.grant.since,
+            Some((HoldState::Held | HoldState::Doubtful, _)) => return None,
             _ if self.failures.is_some() => return self.failures.clone(),
             _ => {
                 // The direct attempt of another caller proves nothing, because that caller may not read its reply.

@@ -309,3 +309,15 @@ async fn a_name_cannot_share_the_queue_of_another() {
     let refused = bed.client().mutex(&format!("{{{NAME}}}")).lock().await;
     lockkeeper_testkit::assert_invalid(refused, "name: it would share");
 }
+
+/// Nothing renews a grant that its caller has not picked up, so the silence says nothing about the server.
+#[test(paused)]
+async fn a_wait_behind_a_stalled_receiver_is_no_outage() {
+    let (bed, guard) = held().await;
+    let mutex = bed.client().mutex(NAME).lease(Lease::renewed(secs(2)));
+    let mut stalled = Box::pin(mutex.lock());
+    tokio::time::timeout(ms(20), &mut stalled).await.unwrap_err();
+    guard.unlock().await.unwrap();
+    let error = mutex.clone().max_wait(ms(700)).lock().await.unwrap_err();
+    assert!(error.is_contention(), "{error:?}");
+}
