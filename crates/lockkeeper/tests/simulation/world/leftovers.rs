@@ -25,6 +25,8 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
         // No client can clean up after a crash, or after a copy of a request that the network has made. A use-by is a
         // time on the server's clock, so a step back can also let a late request run.
         let has_orphans = faults.has_crash || faults.has_late_copy || !faults.stepped_back.is_zero();
+        // The servers' clocks do not follow a simulated suspend, so they keep a key that its client knows has expired.
+        let has_orphans = has_orphans || faults.suspended >= LEASE / 2;
         (faults.end, has_orphans.then(|| ORPHAN_EXPIRY + faults.stepped_back))
     };
     for Client { keeper, link, .. } in &clients {

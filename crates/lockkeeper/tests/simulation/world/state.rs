@@ -66,6 +66,8 @@ pub(crate) struct FaultRecord {
     pub(crate) has_crash: bool,
     /// Whether a request ran again after its reply. Its client cannot know that.
     pub(crate) has_late_copy: bool,
+    /// For how long clients were suspended in all.
+    pub(crate) suspended: Duration,
     /// By how much clocks have stepped back in all.
     pub(crate) stepped_back: Duration,
 }
@@ -183,8 +185,10 @@ impl World {
             (faults.struck, faults.last_struck) = (faults.struck + 1, Some(call.at));
             faults.has_crash |= mishap == Mishap::Call(Fault::Crash);
             faults.has_late_copy |= matches!(mishap, Mishap::Call(Fault::Repeat(after)) if !after.is_zero());
-            if let Mishap::ClockBack(step) = mishap {
-                faults.stepped_back += step;
+            match mishap {
+                Mishap::ClockBack(step) => faults.stepped_back += step,
+                Mishap::Suspend(length) => faults.suspended += length,
+                _ => {}
             }
             // Each key lives longer by all steps back.
             faults.end = faults.end.max(call.at + mishap.duration().max(faults.stepped_back));
