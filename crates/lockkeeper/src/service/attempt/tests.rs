@@ -1,0 +1,62 @@
+//! Which remote hand-offs an attempt accepts without a request.
+
+use super::*;
+use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::embedded::tests::Foreign;
+use crate::backend::recipes::message::remote_grant;
+use crate::base::name::Name;
+use crate::base::process::ProcessId;
+use crate::engine::MUTEX;
+use crate::service::executor::Executor;
+
+/// A request for the default lease.
+pub(crate) fn request(budget: Budget) -> Request {
+    let spec = HoldSpec {
+        terms: Lease::default().terms(None).unwrap(),
+        max_hold: None,
+        candidate: None,
+        permits: 1,
+        total_permits: None,
+        period: Duration::ZERO,
+    };
+    Request {
+        spec,
+        polling: None,
+        budget,
+        will_wait: budget != Budget::Try,
+    }
+}
+
+#[test(paused)]
+async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
+    let server = Arc::new(EmbeddedEngine::new());
+    let executor = Executor::shared(tokio::runtime::Handle::current());
+    let core = Core::new(
+        ProcessId::random(),
+        Arc::<EmbeddedEngine>::clone(&server),
+        executor,
+        Settings::default(),
+    );
+    let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
+    let request = request(Budget::Unlimited);
+    let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
+    let patience = Patience::until(Moment::MAX, core.now());
+    holder.run_in_turn(&core, RequestClass::Waiter, patience).await;
+    waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
+    let refused_at = waiter.replied_at().unwrap();
+    let message = remote_grant(refused_at, 1, refused_at / 1_000 + 10_000, Duration::from_secs(10));
+    assert!(waiter.handed_off(message, core.now()).is_some());
+
+    // The possible clock drift of ten minutes would take six seconds from the lease.
+    let late = RemoteGrant {
+        first_token: refused_at + 600_000_000,
+        ends: message.ends + 600_000,
+        ..message
+    };
+    let grant = waiter.handed_off(late, core.now().plus(Duration::from_secs(600)));
+    assert_eq!(grant.map(|grant| grant.trusted), None);
+
+    server.put_foreign("seat", Foreign::List, None);
+    waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
+    assert!(waiter.handed_off(message, core.now()).is_none());
+}
