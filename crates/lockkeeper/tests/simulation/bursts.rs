@@ -212,7 +212,7 @@ async fn a_try_is_repeated_while_the_server_answers_others() {
     let (ended, took) = timed(client.mutex("b").try_lock()).await;
     assert!(ended.unwrap_err().is_unreachable());
     // A later grant would have lost more than a third of the time until its deadline.
-    assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
+    assert_eq!(took, ms(9_566));
 }
 
 /// A batch job takes the same names in each round, so a caller waits for every one of the releases.

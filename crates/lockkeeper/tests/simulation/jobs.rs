@@ -242,10 +242,11 @@ async fn a_machine_that_was_frozen_beyond_its_period_sends_no_request() {
     for frozen_after in [ms(5), ms(2_003)] {
         let machine = Fleet::on(None, 1).machine();
         let job = machine.job.at_most(secs(3));
-        let _refusing = machine.link.on(acquires("job")).refuse(Refusal::Durability);
+        let refusing = machine.link.on(acquires("job")).refuse(Refusal::Durability);
         let mut starting = Box::pin(starts(&job));
         assert!(tokio::time::timeout(frozen_after, &mut starting).await.is_err());
         let sent = machine.link.count(&acquires("job"));
+        refusing.remove();
         sleep(PERIOD).await;
         assert!(starting.await.is_err());
         assert_eq!(machine.link.count(&acquires("job")), sent, "{frozen_after:?}");
