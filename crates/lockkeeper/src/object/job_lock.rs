@@ -10,7 +10,7 @@ use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
 use crate::base::limits::{Backoff, NO_REPLY_AFTER, Patience};
 use crate::engine::{Layout, job_lock_in};
-use crate::error::Error;
+use crate::error::{Effect, Error};
 use crate::keeper::Keeper;
 use crate::service::attempt::{Budget, Request};
 use crate::service::hold::Unlocked;
@@ -193,8 +193,8 @@ impl JobLock {
     /// - [`Error::Invalid`] for the name, the lease or `at_least`, before any request is sent.
     ///
     /// # Cancelling
-    /// A late grant is revoked in the background, together with its period. The period stays if the process exits
-    /// before the server has replied.
+    /// A late grant is revoked in the background, together with its period. Until then, other callers may skip the
+    /// job. The period stays if the process exits before the server has replied.
     pub async fn try_start(&self) -> Result<JobRun, Error> {
         self.acquire().await
     }
@@ -234,9 +234,16 @@ async fn try_through_outage(queue: &Arc<WaitQueue>, request: &Request) -> Result
     let end = started.plus(limit.max(settings.response_limit));
     let mut backoff = Backoff::new();
     let mut refusal = None;
+    let mut in_doubt = None;
     loop {
         let asked = core.now();
-        let result = queue.acquire_with(request, Patience::until(end, asked)).await;
+        let mut result = queue.acquire_with(request, Patience::until(end, asked)).await;
+        // The caller must hear of a possible grant, even if the later tries have no effect.
+        if let Err(Error::Unreachable { effect, .. } | Error::Refused { effect, .. }) = &mut result
+            && in_doubt.is_some()
+        {
+            *effect = Effect::Possible;
+        }
         let was_slow = core.now().since(started) > NO_REPLY_AFTER;
         match &result {
             // A refusal without an end may come from a machine that this one's slow attempt has just refused.
@@ -244,12 +251,16 @@ async fn try_through_outage(queue: &Arc<WaitQueue>, request: &Request) -> Result
             Err(error) if error.is_retryable() && !error.is_contention() => {
                 // An earlier refusal stands only if this try was cut short.
                 refusal.take_if(|_| core.now().since(asked) >= settings.response_limit);
+                // The last try may end as `TimedOut`, which cannot report an effect.
+                if error.effect() == Effect::Possible {
+                    in_doubt = Some(error.clone());
+                }
             }
             _ => return result,
         }
         core.sleep_until(core.now().plus(backoff.next()).min(end)).await;
         if core.now() >= end {
-            return refusal.map_or(result, Err);
+            return refusal.or(in_doubt).map_or(result, Err);
         }
     }
 }

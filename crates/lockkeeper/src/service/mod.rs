@@ -79,6 +79,8 @@ pub(crate) struct Core {
     pub(crate) carried: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
     releases: Arc<InFlightReleases>,
+    /// The releases that are being repeated after an error. Nobody waits for these.
+    failed_releases: Arc<InFlightReleases>,
     traffic: Arc<TrafficTable>,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
@@ -250,6 +252,7 @@ impl Core {
             carried: Arc::default(),
             time,
             releases: Arc::default(),
+            failed_releases: Arc::default(),
             traffic,
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),

@@ -261,6 +261,8 @@ impl Attempt {
             };
             // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
             self.replied_at.store(0, Ordering::Release);
+            // Until it is revoked, a job's own lost grant refuses it like the run of another machine.
+            let may_refuse_itself = self.step.period > 0 && core.failed_releases.includes(&target.name);
             let answer = match core.ask_until(lane, &target.name, patience, is_retried, step).await {
                 Ok(answer) => answer,
                 Err(mut failures) => {
@@ -292,6 +294,11 @@ impl Attempt {
                     grant.session = Some((session, terms));
                     grant.removal = Some(removal);
                     grant
+                }
+                Acquired::Busy(_) if may_refuse_itself => {
+                    let detail = "the lock is taken, perhaps by a grant that this process has failed to release";
+                    let error = StepError::possible(Cause::Unreachable(detail.to_owned()));
+                    return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
                 }
                 Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
             };

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{GuardInner, MISSING_RELEASE, WaitQueue};
+use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::base::limits::{MIN_POLL_PAUSE, Patience};
-use crate::base::lock;
+use crate::base::limits::Patience;
 use crate::engine::Lane;
 use crate::error::Error;
 use crate::service::OnDrop;
@@ -67,7 +66,7 @@ impl WaitQueue {
             }),
         };
         if queued.is_err() && attempt.needs_revocation() {
-            // A job with a period tries again. Any other failed call must not delay the waiters.
+            // A period may stay for long, so `close` must report it. Any other failed call must not delay the waiters.
             if request.spec.period.is_zero() {
                 self.revoke(&attempt);
             } else {
@@ -87,12 +86,8 @@ impl WaitQueue {
     ) -> AttemptOutcome {
         let (core, name) = (&self.core, &self.target.name);
         let server = core.server_of(name);
-        // Until it is revoked, a job's own lost grant would refuse it like the run of another machine.
-        let follows_reply =
-            attempt.step.period > 0 && patience.deadline < Moment::MAX && lock(&self.state).is_releasing();
-        if !first || follows_reply || server.is_backlogged() || core.releases.includes(name) {
-            let admitted = self.admitted(&server, follows_reply);
-            let admitted = core.patiently(name, MISSING_RELEASE, &mut patience, admitted);
+        if !first || server.is_backlogged() || core.releases.includes(name) {
+            let admitted = core.patiently(name, "reply to a release", &mut patience, self.admitted(&server));
             if let Err(failures) = Box::pin(admitted).await {
                 return AttemptOutcome::Failed(failures);
             }
@@ -103,14 +98,11 @@ impl WaitQueue {
         }
     }
 
-    /// Waits until a direct attempt may be sent. With `follows_reply`, even a failed release must be answered first.
-    async fn admitted(self: &Arc<Self>, server: &ServerTraffic, follows_reply: bool) {
+    /// Waits until a direct attempt may be sent.
+    async fn admitted(self: &Arc<Self>, server: &ServerTraffic) {
         server.has_room().await;
         // Earlier releases of this process may be on another connection. Do not overtake them.
         self.core.releases_settled(&self.target).await;
-        while follows_reply && lock(&self.state).is_releasing() {
-            self.core.sleep_until(self.core.clock_now().plus(MIN_POLL_PAUSE)).await;
-        }
         // A caller that locks again and again must not starve other processes.
         while self.target.spec.has_one_hold()
             && let Some(until) = self.update(|state| state.yields_until(self.core.clock_now()))

@@ -50,9 +50,6 @@ use crate::base::limits::Patience;
 use crate::engine::{Cause, Released, StepError, Target};
 use crate::error::{Error, LossReason};
 
-/// What a caller lacks that waits in vain for an earlier release.
-const MISSING_RELEASE: &str = "reply to a release";
-
 /// The waiters and holds of one keeper for one object.
 #[derive(Debug)]
 pub(crate) struct WaitQueue {

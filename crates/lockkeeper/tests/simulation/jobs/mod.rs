@@ -1,5 +1,7 @@
 //! Machines start the same job during an outage, on each store. Exactly one of them runs it.
 
+mod own_grants;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -295,18 +297,4 @@ async fn a_doubtful_refusal_does_not_hide_an_outage(flavour: Flavour) {
         fleet.network.stop(0);
     });
     assert!(outcome.as_ref().is_err_and(Error::is_unreachable), "{outcome:?}");
-}
-
-#[test(paused)]
-async fn a_grant_that_was_cancelled_or_had_expired_does_not_refuse_its_own_machine() {
-    for is_cancelled in [true, false] {
-        let machine = Fleet::on(None, 1).machine();
-        let job = machine.job.at_most(secs(1));
-        machine.link.on(acquires("job")).nth(1).delay_replies(ms(1_500));
-        machine.link.on(releases("job")).times(3).refuse_connections();
-        if is_cancelled {
-            tokio::time::timeout(ms(10), starts(&job)).await.unwrap_err();
-        }
-        assert_eq!(starts(&job).await, Ok(true), "cancelled: {is_cancelled}");
-    }
 }
