@@ -139,7 +139,7 @@ pub struct RunArguments {
     pub wait: Option<Duration>,
 
     /// Run at most once in this period across all machines, counted from the start of the run; other runs exit with 75.
-    /// Tries once, unless --wait is given
+    /// Without --wait, it skips a busy lock and retries a failing server for up to 10s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub at_least: Option<Duration>,
 
