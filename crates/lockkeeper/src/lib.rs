@@ -1,4 +1,5 @@
-//! Distributed locks and synchronizers on Redis, Valkey, PostgreSQL, etcd and ZooKeeper.
+//! Distributed locks and synchronizers on Redis, Valkey, PostgreSQL, etcd and ZooKeeper, and leader election on
+//! Kubernetes too.
 //!
 //! Lockkeeper shares its locks with Java services that use Redisson. Its mutex also works with the
 //! `SET name value NX PX` locks of Python, Go and Node.js libraries. An embedded engine runs the same API inside one
@@ -50,7 +51,7 @@
 //! A keeper [connects](guide::choosing#connecting) to a single server, a Sentinel group, a cluster or a quorum of
 //! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2. It can also keep its locks
 //! in [PostgreSQL](guide::postgres), or in [etcd or ZooKeeper](guide::consensus), where they survive the loss of a
-//! server.
+//! server. On [Kubernetes](guide::kubernetes), it elects a leader without any further server.
 //!
 //! # What it promises
 //!
@@ -82,6 +83,7 @@
 //!
 //! - `redis`, the only default, enables every deployment of Redis and Valkey.
 //! - `postgres`, `etcd` and `zookeeper` enable the URLs of these stores.
+//! - `kubernetes` enables elections on Kubernetes. In a pod it also needs `tls` or `tls-ring`.
 //! - `doctor` adds `KeeperBuilder::diagnose`, which checks a deployment as `lockkeeper doctor` does.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
 //! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See [security](guide::security).

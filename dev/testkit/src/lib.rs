@@ -14,6 +14,7 @@
 //! | [`managed`] | stand-ins for rented Redis: proxies, checked slots and withheld commands |
 //! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
 //! | [`postgres`] | start, crash, freeze and fail over PostgreSQL, and put PgBouncer or Pgpool-II in front of it |
+//! | [`kubernetes`] | start and kill Kubernetes API servers, and create accounts on them |
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
 //! | [`relay`] | hold back or cut the traffic of any protocol |
@@ -38,6 +39,7 @@ pub mod cluster;
 pub mod ensemble;
 pub mod history;
 pub mod independent;
+pub mod kubernetes;
 pub mod lanes;
 pub mod managed;
 pub mod port;
@@ -69,6 +71,7 @@ pub use delay::delayed;
 pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};
 pub use independent::independent_masters;
 pub use invalid::assert_invalid;
+pub use kubernetes::KubernetesCluster;
 pub use lockkeeper_testkit_macros::test;
 pub use managed::{ManagedRedis, Restriction};
 pub use need::Need;

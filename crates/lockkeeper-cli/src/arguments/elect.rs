@@ -10,7 +10,9 @@ Waits until this process is the leader, then runs COMMAND. As with run, signals 
 stopped if the leadership is lost. When COMMAND exits, even with 0, its descendants get SIGTERM, and SIGKILL after 10s. \
 Once all have exited, lockkeeper resigns and campaigns again one second later, until a signal ends it. \
 If the server is down, at startup or later, lockkeeper waits for it. COMMAND gets the same \
-environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.";
+environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
+
+In a Kubernetes pod, --url kubernetes:// holds the election in the Lease NAME, and needs no other server.";
 
 fn long_help() -> String {
     format!("{ELECT_NOTES}\n\n{}", crate::exit::TABLE)

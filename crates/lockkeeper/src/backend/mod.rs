@@ -1,9 +1,11 @@
 //! The implementations of [`Engine`](crate::engine::Engine).
 //!
-//! There are two families. Redis, the quorum and the embedded engine run the `recipes`. etcd and ZooKeeper share one
-//! implementation of the objects, in `session`.
+//! Redis, the quorum and the embedded engine run the `recipes`. etcd, ZooKeeper and PostgreSQL share one implementation
+//! of the objects, in `session`. `kubernetes` stands alone, and has only elections.
 
 pub(crate) mod embedded;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod kubernetes;
 #[cfg(feature = "redis")]
 pub(crate) mod quorum;
 pub(crate) mod recipes;

@@ -310,6 +310,7 @@ pub(crate) fn store_of(url: &str) -> Result<&'static str, Error> {
         "postgres" | "postgresql" => Ok("postgres"),
         _ if matches!(&*scheme, "etcd" | "etcds") => Ok("etcd"),
         _ if matches!(&*scheme, "zookeeper" | "zookeepers") => Ok("zookeeper"),
+        _ if matches!(&*scheme, "kubernetes" | "kubernetes+http") => Ok("kubernetes"),
         _ => Err(unknown_scheme(&scheme)),
     }
 }
@@ -367,8 +368,8 @@ pub(crate) fn invalid(detail: impl std::fmt::Display) -> Error {
 pub(crate) fn unknown_scheme(scheme: &str) -> Error {
     invalid(format!(
         "the scheme \"{scheme}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster://, \
-         quorum://, postgres://, etcd:// or zookeeper://, or for TLS rediss://, rediss+sentinel://, rediss+cluster://, \
-         rediss+quorum://, etcds:// or zookeepers://"
+         quorum://, postgres://, etcd://, zookeeper://, kubernetes:// or kubernetes+http://, or for TLS rediss://, \
+         rediss+sentinel://, rediss+cluster://, rediss+quorum://, etcds:// or zookeepers://"
     ))
 }
 

@@ -1,8 +1,11 @@
 //! The doctor: reads the servers' settings, and tries a lock on them.
 //!
-//! `redis` and `session` check the settings. The [`trials`] use an ordinary mutex, so they are the same on every
-//! deployment. Both write into the [`report`]. No other module depends on this one.
+//! `redis` and `session` check the settings. The [`trials`] use an ordinary mutex, so they are the same on all those
+//! deployments. `kubernetes` has no mutex, and brings its own trials. All write into the [`report`]. No other module
+//! depends on this one.
 
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 pub(crate) mod report;
@@ -36,6 +39,8 @@ impl KeeperBuilder {
     /// On PostgreSQL this never installs or migrates the schema. If a keeper would have to, or if this role cannot lock,
     /// there are no trials, and the finding `trials-skipped` says why.
     ///
+    /// On Kubernetes the trials use `name` itself, and change nothing. They check the permissions for that election.
+    ///
     /// This needs the cargo feature `doctor`.
     ///
     /// # Errors
@@ -65,6 +70,10 @@ fn diagnose<'a>(
 ) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
         let url = StoreUrl::parse(url)?;
+        #[cfg(feature = "kubernetes")]
+        if store_of(url.reveal())? == "kubernetes" {
+            return Ok(vec![kubernetes::diagnose(builder, url.reveal(), name).await?]);
+        }
         let mut names = Vec::new();
         if let Some(name) = name {
             let start = format!("{}:doctor-{}", Name::new(name)?.as_str(), ProcessId::random());

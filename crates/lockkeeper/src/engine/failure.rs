@@ -50,8 +50,8 @@ pub(crate) enum Cause {
     Unconfirmed { confirmed: u32, wanted: u32 },
     /// A node of a quorum has restarted, and votes again after `left`. Only the quorum sees this.
     Quarantined { left: Duration },
-    /// The lease's margin would use up the session timeout.
-    Lease(Box<Error>),
+    /// The store cannot use the name or the lease, such as one whose margin would use up the session timeout.
+    Invalid(Box<Error>),
     /// The hold that the step should convert does not exist.
     NotHeld,
     /// Too few nodes of a quorum gave a usable reply.
@@ -149,7 +149,7 @@ impl StepError {
             Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => true,
             Cause::Refused(refusal, _) => refusal.is_transient(),
             Cause::WrongKind(_) | Cause::NotHeld | Cause::Tls(..) => false,
-            Cause::Unconfirmed { .. } | Cause::Lease(_) | Cause::ResultLost => false,
+            Cause::Unconfirmed { .. } | Cause::Invalid(_) | Cause::ResultLost => false,
             Cause::NoQuorum(none) => may_find_a_quorum(&none.nodes, none.needed),
         }
     }
@@ -208,7 +208,7 @@ impl StepError {
             },
             Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
             Cause::Quarantined { left } => unreachable(format!("the node has restarted, and votes again in {left:?}")),
-            Cause::Lease(error) => *error,
+            Cause::Invalid(error) => *error,
             Cause::NotHeld => Error::GONE,
         }
     }

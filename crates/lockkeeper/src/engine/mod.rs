@@ -76,6 +76,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Performs one step once, within `limit`. An error says whether the step may have run.
     ///
+    /// In the background, an engine that needs several requests for a step may give each of them that time.
+    ///
     /// Dropping the future is safe for the connection, but the step may have been sent. The engine records that
     /// in the [`InFlightRequests`] of the step.
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_>;
@@ -112,6 +114,11 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// Says how the engine serves an object. It is asked once for each target.
     fn support(&self, target: &Target) -> Support {
         Support::of(target.spec)
+    }
+
+    /// Checks the store's own rules for a name and a lease, for a call that returns before its first step.
+    fn validate(&self, _name: &Name, _lease: Duration) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Identifies the server that has a name now, if names are spread over servers that can fail alone.

@@ -23,7 +23,7 @@ pub enum Refusal {
     Slot,
     /// The keys of one request are in different slots (`CROSSSLOT`).
     CrossSlot,
-    /// The server has reached its limit of connections.
+    /// The server has reached its limit of connections, or on Kubernetes its limit of requests (HTTP 429).
     TooManyClients,
     /// The server is older than the oldest supported version, such as Redis 6.2.
     TooOld,

@@ -7,6 +7,8 @@ use futures_util::future::BoxFuture;
 
 use super::manual_clock::ManualClock;
 use super::{Keeper, KeeperBuilder};
+#[cfg(feature = "kubernetes")]
+use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
 use crate::connect::url::{invalid, missing_feature, store_of};
@@ -27,6 +29,8 @@ impl KeeperBuilder {
             "zookeeper" => Ok(self.build_on_zookeeper(url)?.0),
             #[cfg(feature = "postgres")]
             "postgres" => Ok(self.build_on_postgres(url)?.0),
+            #[cfg(feature = "kubernetes")]
+            "kubernetes" => Ok(self.build_on_kubernetes(KubernetesConfig::from_url(url)?)?.0),
             store => Err(missing_feature(store)),
         }
     }

@@ -162,6 +162,8 @@ impl KeeperBuilder {
     /// for one Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list of members or
     /// sentinels.
     ///
+    /// On Kubernetes, the password is the token, and the keeper calls the function before each request.
+    ///
     /// The function runs on a thread with its own tokio runtime, so it also works with the
     /// [blocking API](crate::KeeperBuilder::blocking_connect). If it blocks, it delays only new connections.
     ///

@@ -101,7 +101,11 @@ impl Keeper {
                 let wanted = ObjectKind::Mutex;
                 return Err(Error::WrongKind { name, wanted, found });
             }
-            let target = self.target_of(&name, spec_of(&found, true))?;
+            let target = match self.target_of(&name, spec_of(&found, true)) {
+                // A free name counts as a mutex, which Kubernetes does not have.
+                Err(Error::Unsupported { .. }) if found.kind.is_none() => return Ok(false),
+                target => target?,
+            };
             tracing::warn!(%name, kind = %target.spec.kind, "freeing an object by force");
             // The scripts release permits one by one. A session's holder that loses one permit releases its others
             // itself, so there one step ends them all.

@@ -41,7 +41,7 @@ impl Keeper {
     ///
     /// This method is meant for operators' tools. On Redis it runs `CLIENT LIST` on every master, which needs
     /// `+client|list` and takes longer the more clients there are. So pass all inspections in one call. The result for
-    /// a process is reused for up to two seconds. On PostgreSQL, etcd and ZooKeeper, the field stays `None`.
+    /// a process is reused for up to two seconds. On the other stores, the field stays `None`.
     ///
     /// # Cancelling
     /// Nothing changes.

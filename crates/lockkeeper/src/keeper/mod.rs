@@ -7,6 +7,8 @@ mod closing;
 mod embedded;
 mod force;
 mod inspection;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod lazy;
 mod manual_clock;
 #[cfg(feature = "redis")]
@@ -65,6 +67,7 @@ impl Keeper {
     /// - Quorum: `quorum://host1,host2,host3`, or `quorum:URL URL URL` if the nodes differ in their settings
     /// - PostgreSQL: `postgres://user@host1,host2/database`
     /// - etcd and ZooKeeper: `etcd://host1,host2,host3/path`, `zookeeper://host1,host2,host3/path`
+    /// - [Kubernetes](crate::guide::kubernetes), for elections only: `kubernetes://` in a pod
     ///
     /// The [guide](crate::guide::choosing#connecting) has the full syntax and the parameters, such as time limits and
     /// certificates. [`KeeperBuilder`] sets how the client behaves.

@@ -64,7 +64,8 @@ impl Keeper {
     ///
     /// On etcd and ZooKeeper, the scan covers the names directly below the URL's path. It also finds the locks of
     /// `etcdctl`, Go's `concurrency` package, Curator and kazoo there. On PostgreSQL, it covers the names in
-    /// Lockkeeper's schema, and finds no advisory locks.
+    /// Lockkeeper's schema, and finds no advisory locks. On Kubernetes, it finds the Leases of the namespace that have
+    /// a holder, and needs the verb `list`.
     ///
     /// Keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///

@@ -28,7 +28,7 @@ impl KeeperBuilder {
     }
 
     /// What [`record_process`](Self::record_process) has set.
-    #[cfg(feature = "etcd")]
+    #[cfg(any(feature = "etcd", feature = "kubernetes"))]
     pub(crate) const fn records_process(&self) -> bool {
         self.settings.records_process
     }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+#[cfg(feature = "kubernetes")]
+use crate::backend::kubernetes::config::KubernetesConfig;
 #[cfg(feature = "redis")]
 use crate::backend::redis::Deployment;
 #[cfg(feature = "postgres")]
@@ -45,6 +47,8 @@ impl StoreUrl {
             "zookeeper" => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?.options),
             #[cfg(feature = "postgres")]
             "postgres" => Ok(PostgresConfig::from_url(url)?.session.options),
+            #[cfg(feature = "kubernetes")]
+            "kubernetes" => Ok(KubernetesConfig::from_url(url)?.options),
             store => Err(missing_feature(store)),
         }?;
         Ok(Self {

@@ -51,13 +51,16 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, processes are served in arrival order, and a crashed leader
 /// is replaced after its [lease](crate::guide::consensus#sessions).
 ///
+/// On [**Kubernetes**](crate::guide::kubernetes), the election is a `Lease` object, which Go's client-go can share. A
+/// term survives a restart of the API server. Names are restricted there, and a lease is at least three seconds long.
+///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
 /// let election = keeper.election("lock:scheduler").candidate("node-7");
 /// let leadership = election.campaign().await?;
 /// let leader = election.leader().await?.expect("we lead");
-/// assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.token()));
+/// assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", Some(leadership.token())));
 /// // ... work as the leader, until leadership.lost() completes ...
 /// leadership.unlock().await?;
 /// assert!(election.leader().await?.is_none());
@@ -117,6 +120,8 @@ impl Election {
         let request = self.options.request(Budget::of_wait(None))?;
         let queue = self.checked_queue()?;
         queue.core.check(&queue.target)?;
+        let lease = request.spec.terms.lease.duration();
+        queue.core.engine.validate(&queue.target.name, lease)?;
         Ok(Candidacy::start(queue, request))
     }
 
@@ -152,6 +157,9 @@ impl Election {
     }
 
     /// Reads the current leader from the server. Returns `None` if there is none.
+    ///
+    /// On Kubernetes, a leader that has crashed is still returned until a candidate replaces it, or until this keeper
+    /// has seen no renewal for a whole lease.
     ///
     /// # Errors
     /// [`Error::WrongKind`] if the key holds another kind of object. Also [`Error::Unreachable`], [`Error::Refused`]
@@ -194,8 +202,8 @@ impl Election {
 pub struct Leader {
     /// The leader's candidate string. It is untrusted input, so log it with `{:?}` to escape control characters.
     pub candidate: String,
-    /// The term number.
-    pub term: Token,
+    /// The number of the term. `None` on Kubernetes if the leader uses another library, which has no terms.
+    pub term: Option<Token>,
     /// The leader's remaining lease. `None` if it has no expiry, or the server does not report it.
     pub time_left: Option<Duration>,
 }
@@ -226,7 +234,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let holder = found.holders.into_iter().next();
         match (found.kind, found.candidate, found.token, holder) {
             (None, ..) => Ok(None),
-            (Some(ObjectKind::Election), Some(candidate), Some(term), Some(holder)) => Ok(Some(ObservedTerm {
+            (Some(ObjectKind::Election), Some(candidate), term, Some(holder)) => Ok(Some(ObservedTerm {
                 leader: Leader {
                     candidate,
                     term,
@@ -252,6 +260,9 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 /// On etcd and ZooKeeper, a watch reports the changes. On PostgreSQL the observer also polls, so a change can be
 /// reported about a second late. On all three, a crash is reported when the leader's session expires.
 ///
+/// On Kubernetes, a watch reports the changes, and without the permission for it the observer polls each second. A crash
+/// is reported when the observer has seen no renewal for a whole lease.
+///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
@@ -260,7 +271,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 /// assert!(observation.changed().await?.is_none());
 /// let leadership = election.campaign().await?;
 /// let leader = observation.changed().await?.expect("a leader");
-/// assert_eq!(leader.term, leadership.token());
+/// assert_eq!(leader.term, Some(leadership.token()));
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```

@@ -10,11 +10,15 @@
 
 #[cfg(test)]
 mod bursts;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod network;
 mod redis;
 #[cfg(feature = "etcd")]
 mod session;
 
+#[cfg(feature = "kubernetes")]
+pub use self::kubernetes::{KubernetesBackup, KubernetesModel};
 pub use self::network::{Call, CallKind, Fault, Faults, Link, Matcher, Network, Rule};
 pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
 #[cfg(feature = "etcd")]

@@ -8,6 +8,7 @@ mod bursts;
 mod candidacies;
 mod fixture;
 mod jobs;
+mod kubernetes;
 mod network;
 mod pauses;
 mod quorum;

@@ -24,7 +24,7 @@ pub(crate) async fn both_sides_name_the_same_leader(stage: Stage) {
         held = waiter.granted().await;
         assert_eq!(next_leader(&mut observation).await, Some(stage.caller(caller)));
         assert_eq!(stage.ask(0, "leader").await, stage.caller(caller));
-        let term = election.leader().await.unwrap().expect("a leader").term.get();
+        let term = election.leader().await.unwrap().expect("a leader").term.unwrap().get();
         assert_eq!(term, held.token.unwrap_or(term));
     }
     held.release().await;
@@ -45,6 +45,6 @@ pub(crate) async fn a_new_proclamation_keeps_the_leader(stage: Stage) {
         .unwrap()
         .expect("a leader");
     assert_eq!(leader.candidate, format!("{}-again", stage.caller(0)));
-    assert_eq!(Some(leader.term.get()), theirs.token);
+    assert_eq!(leader.term.map(u64::from), theirs.token);
     served_in_order(theirs, vec![ours]).await;
 }

@@ -1,4 +1,4 @@
-//! The program on the stores with sessions: real etcd, ZooKeeper and PostgreSQL servers.
+//! The program on real etcd, ZooKeeper, PostgreSQL and Kubernetes servers.
 
 use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, SessionStore, Store};
 use serde_json::Value;
@@ -8,6 +8,7 @@ use crate::console::stage::{TIMEOUT, lockkeeper, run, text};
 mod doctor;
 mod inspecting;
 mod jobs;
+mod kubernetes;
 mod postgres;
 mod running;
 

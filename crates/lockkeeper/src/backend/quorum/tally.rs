@@ -65,7 +65,7 @@ impl<'a> NodeTally<'a> {
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
-            Cause::Lease(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),
+            Cause::Invalid(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),
             Cause::NoQuorum(_) => NodeOutcome::Unreachable("the node is not a single server".to_owned()),
         };
     }

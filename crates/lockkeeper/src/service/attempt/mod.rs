@@ -286,7 +286,7 @@ impl Attempt {
                         Ok(terms) => terms,
                         Err(error) => {
                             self.step.requests.undo();
-                            let error = StepError::none(Cause::Lease(Box::new(error)));
+                            let error = StepError::none(Cause::Invalid(Box::new(error)));
                             return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
                         }
                     };

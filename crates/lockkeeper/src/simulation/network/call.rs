@@ -73,7 +73,7 @@ pub enum CallKind {
     Subscribe,
     /// A message from the server, which has no reply.
     Signal,
-    /// Opens a session. Only stores with sessions have this kind and the following ones.
+    /// Opens a session. Redis has neither this kind nor the following ones.
     Open,
     /// Keeps a session alive.
     Heartbeat,

@@ -10,6 +10,7 @@ mod checker;
 mod cluster;
 mod driver;
 mod job;
+mod kubernetes;
 mod postgres;
 pub(crate) mod processes;
 mod quorum;

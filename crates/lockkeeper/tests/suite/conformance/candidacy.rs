@@ -10,7 +10,7 @@ use super::timing::let_others_run;
 use super::{Stage, Stages};
 use crate::fixture::{ms, soon, spawn};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
 
 /// The default lease, within which a leader learns of a loss.
 const LEASE: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
     let term = elected(&mut leader).await;
     let mut standby = standing(&second).await;
     let seen = second.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((seen.candidate.as_str(), Some(seen.term)), ("one", leader.term()));
+    assert_eq!((seen.candidate.as_str(), seen.term), ("one", leader.term()));
     assert!(leader.is_leader() && !standby.is_leader(), "two holders");
 
     let (lost, clone) = (leader.hold().unwrap().lost(), leader.clone());

@@ -12,6 +12,7 @@ pub(crate) enum Capability {
     PlainLayout,
     FencedMutex,
     CountingSemaphore,
+    Election,
     /// The remaining objects, other than the mutex.
     OtherObjects,
     /// Threads that block, or a clock that advances with every step. The embedded engine then runs in real time.
@@ -19,9 +20,9 @@ pub(crate) enum Capability {
 }
 
 /// Otherwise a wrong declaration could skip cases unnoticed.
-#[test(on = STAGES.core())]
+#[test(on = STAGES.core().and_kubernetes())]
 async fn a_stage_refuses_exactly_what_it_lacks(stage: Stage) {
-    use Capability::{CountingSemaphore, FencedMutex, OtherObjects, PlainLayout};
+    use Capability::{CountingSemaphore, Election, FencedMutex, OtherObjects, PlainLayout};
 
     let keeper = stage.keeper().await;
     let plain = keeper.mutex("plain").layout(Layout::Plain);
@@ -29,6 +30,7 @@ async fn a_stage_refuses_exactly_what_it_lacks(stage: Stage) {
         (PlainLayout, plain.lock().await.map(drop)),
         (FencedMutex, keeper.fenced_mutex("fenced").lock().await.map(drop)),
         (CountingSemaphore, keeper.counting_semaphore("n").release(1).await),
+        (Election, keeper.election("election").campaign().await.map(drop)),
         (OtherObjects, keeper.fair_mutex("fair").lock().await.map(drop)),
         (OtherObjects, keeper.rwlock("rwlock").write().await.map(drop)),
         (OtherObjects, runs(&hourly(&keeper, "job")).await.map(drop)),

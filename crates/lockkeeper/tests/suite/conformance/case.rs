@@ -68,7 +68,7 @@ pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capabil
         }
         lockkeeper_testkit::needs!(topology);
     }
-    let is_model = matches!(topology, None | Some(Topology::Model(_)));
+    let is_model = matches!(topology, None | Some(Topology::Model(_) | Topology::KubernetesModel));
     let in_virtual_time = is_model && !needs.contains(&Capability::RealTime);
     // A case in virtual time then does the same in every run.
     let _seeded = in_virtual_time.then(|| lockkeeper::simulation::seed(1));

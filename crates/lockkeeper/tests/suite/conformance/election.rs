@@ -12,7 +12,7 @@ use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_
 use super::{GONE, Stage, Stages};
 use crate::fixture::{SOON, hourly, ms, runs, soon, spawn};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
 
 #[test(on = STAGES.core())]
 async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
@@ -28,7 +28,7 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("two", next.token()));
+    assert_eq!((leader.candidate.as_str(), leader.term), ("two", Some(next.token())));
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -78,7 +78,7 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
     let leader = second.election("known").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.token()));
+    assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", Some(leadership.token())));
     stage.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
@@ -101,7 +101,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
     for _ in 0..3 {
         let leadership = election.campaign().await.unwrap();
         let leader = soon("a leader", observation.changed()).await.unwrap().unwrap();
-        assert_eq!((leader.candidate.as_str(), leader.term), ("one", leadership.token()));
+        assert_eq!((leader.candidate.as_str(), leader.term), ("one", Some(leadership.token())));
         // Nothing has changed yet. Cancelling this wait must not lose a later change.
         tokio::select! {
             biased;
@@ -123,16 +123,16 @@ async fn an_observation_reports_each_change(stage: Stage) {
             }
         }
     });
-    assert_eq!(leader.await.term, after.token());
+    assert_eq!(leader.await.term, Some(after.token()));
     // A new observer first gets the current leader.
     let leader = second.election("observed").observe().changed().await.unwrap().unwrap();
-    assert_eq!(leader.term, after.token());
+    assert_eq!(leader.term, Some(after.token()));
 }
 
 #[test(on = STAGES.in_virtual_time())]
 async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = ms(800);
+    let lease = ms(3_000);
     let before = Instant::now();
     let election = first.election("died").lease(Lease::fixed(lease));
     let leadership = election.campaign().await.unwrap();
@@ -155,7 +155,7 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
             }
         }
     });
-    assert_eq!(leader.await.term, next.token());
+    assert_eq!(leader.await.term, Some(next.token()));
 }
 
 #[test(on = STAGES)]
@@ -176,7 +176,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(ms(300));
+    let lease = Lease::renewed(ms(3_000));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
     assert_eq!(second.force_unlock("deposed").await, Ok(true));
     assert_eq!(second.force_unlock("deposed").await, Ok(false));
@@ -199,7 +199,7 @@ async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }
 
-#[test(on = STAGES)]
+#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
 async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
     let keeper = stage.keeper().await;
     let wrong = |outcome: Result<(), Error>, wanted: &str, found: &str| match outcome {

@@ -26,6 +26,7 @@ pub(crate) struct Stages {
     needs: [&'static [Capability]; 2],
     layouts: &'static [Layout],
     reach: Reach,
+    on_kubernetes: bool,
 }
 
 impl Stages {
@@ -34,6 +35,7 @@ impl Stages {
         needs: [&[], &[]],
         layouts: &[Layout::Redisson],
         reach: Reach::Usual,
+        on_kubernetes: false,
     };
 
     pub(crate) const BOTH_LAYOUTS: Self = Self {
@@ -48,6 +50,12 @@ impl Stages {
             needs: [needs, self.needs[0]],
             ..self
         }
+    }
+
+    /// A case that needs no mutex, so that it also runs on Kubernetes and its model.
+    pub(crate) const fn and_kubernetes(mut self) -> Self {
+        self.on_kubernetes = true;
+        self
     }
 
     /// One of the few cases that together use every request of every store.
@@ -86,7 +94,9 @@ impl Stages {
 
         // One column for each of: core, usual, timed, load.
         let [core, usual, timed, load] = match (topology, layout) {
-            (Model(_), _) => return (layout == Layout::Redisson).then_some(Lane::Model),
+            (Kubernetes | KubernetesModel, _) if !self.on_kubernetes => return None,
+            (Kubernetes, _) => [Some(Stores), Some(Stores), Some(Timed), None],
+            (Model(_) | KubernetesModel, _) => return (layout == Layout::Redisson).then_some(Lane::Model),
             (Single, Layout::Redisson) => [Some(Wire), Some(Wire), Some(Timed), Some(Long)],
             (Single, _) => [Some(Wire), Some(Long), Some(Timed), None],
             (Etcd | ZooKeeper | Postgres, Layout::Redisson) => [Some(Wire), Some(Stores), Some(Timed), Some(Long)],
@@ -115,7 +125,8 @@ impl Stages {
     fn rows_of(self, body: case::SharedBody) -> Vec<Row> {
         let mut rows = Vec::new();
         for &layout in self.layouts {
-            let others = Flavour::ALL.map(Topology::Model).into_iter().chain(Topology::ALL);
+            let others = Flavour::ALL.map(Topology::Model).into_iter();
+            let others = others.chain([Topology::KubernetesModel]).chain(Topology::ALL);
             let others = others.map(|topology| (Some(topology), self.lane(topology, layout)));
             for (topology, lane) in [(None, Some(Lane::Model))].into_iter().chain(others) {
                 let Some(lane) = lane else { continue };

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders below `src` that the simulation runs.
-const SIMULATED: [&str; 10] = [
+const SIMULATED: [&str; 11] = [
     "backend/embedded",
+    "backend/kubernetes",
     "backend/quorum",
     "backend/recipes",
     "backend/session",

@@ -19,7 +19,7 @@ async fn a_lost_reply_costs_no_term() {
     let leadership = leadership.unwrap();
     assert_eq!(
         leader.unwrap().unwrap().term,
-        leadership.token(),
+        Some(leadership.token()),
         "the repeat got the same term"
     );
     client.link.on(releases("lost")).nth(1).black_hole();
@@ -55,7 +55,7 @@ async fn a_lost_message_costs_one_recheck() {
     let election = bed.client().election("unheard").lease(Lease::fixed(RECHECK * 10));
     let leadership = election.campaign().await.unwrap();
     let mut observation = client.election("unheard").observe();
-    assert_eq!(observation.changed().await.unwrap().unwrap().term, leadership.token());
+    assert_eq!(observation.changed().await.unwrap().unwrap().term, Some(leadership.token()));
     let observing = spawn(async move { observation.changed().await });
     bed.somebody_listens("unheard").await;
     bed.server().remove("unheard");
@@ -81,7 +81,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
     let leadership = bed.client().election("outage").campaign().await.unwrap();
     refusing.remove();
     let missed = soon("what was missed", observation.changed()).await;
-    assert_eq!(missed.unwrap().unwrap().term, leadership.token());
+    assert_eq!(missed.unwrap().unwrap().term, Some(leadership.token()));
 }
 
 /// A leader that is cut off stops by its own clock before the next one leads.

@@ -90,7 +90,7 @@ async fn only_a_holder_has_the_session_of_a_long_lease(store: SessionStore) {
     first.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
     let leader = other.election("a").leader().await.unwrap().unwrap();
-    assert_eq!((&*leader.candidate, leader.term), ("next", guard.token()));
+    assert_eq!((&*leader.candidate, leader.term), ("next", Some(guard.token())));
     assert!(
         leader.time_left.unwrap().min(guard.remaining()) > HOUR / 2,
         "{leader:?}"

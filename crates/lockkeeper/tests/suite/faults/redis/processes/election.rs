@@ -30,15 +30,15 @@ async fn a_killed_leader_costs_its_lease() {
             }
         })
         .await;
-        assert!(Some(leader.term) > last, "{leader:?} after {last:?}");
+        assert!(leader.term > last, "{leader:?} after {last:?}");
         if let Some(killed) = killed {
             let gap = Instant::now() - killed;
             assert_in_time!(gap < lease + Duration::from_secs(2), "{gap:?}");
         }
-        last = Some(leader.term);
+        last = leader.term;
         let number: usize = leader.candidate.strip_prefix("node-").unwrap().parse().unwrap();
         let mut worker = workers[number].take().expect("the dead do not lead");
-        assert_eq!(worker.answer().await, leader.term.to_string());
+        assert_eq!(worker.answer().await, leader.term.unwrap().to_string());
         killed = Some(Instant::now());
         worker.0.kill().unwrap();
     }
@@ -60,5 +60,5 @@ async fn a_frozen_leader_finds_itself_deposed() {
     assert!(state.starts_with("Lost"), "{state}");
     assert_eq!(worker.ask("resign").await, "not ours");
     let leader = keeper.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("new", next.token()));
+    assert_eq!((leader.candidate.as_str(), leader.term), ("new", Some(next.token())));
 }

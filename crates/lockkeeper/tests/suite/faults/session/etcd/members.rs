@@ -85,7 +85,7 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
     replace_all_leases(&server, || ()).await;
     assert_eq!(entries(), before);
     let leader = other.election("leader").leader().await.unwrap().unwrap();
-    assert_eq!((&*leader.candidate, leader.term), ("me", leadership.token()));
+    assert_eq!((&*leader.candidate, leader.term), ("me", Some(leadership.token())));
     held.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
     for guard in guards {

@@ -1,0 +1,121 @@
+//! The CLI on a real Kubernetes API server.
+
+use std::io::Write;
+use std::process::Stdio;
+
+use lockkeeper_testkit::{KubernetesCluster, Process};
+use serde_json::{Value, json};
+
+use super::{assert_contains, exit_code, expect, show, start, token};
+use crate::console::stage::{TIMEOUT, lockkeeper, text};
+
+const GUIDE: &str = include_str!("../../../../lockkeeper/src/guide/kubernetes.md");
+
+fn apply(cluster: &KubernetesCluster, namespace: &str, manifest: &str) {
+    let mut kubectl = cluster.kubectl();
+    // The server itself rejects unknown fields.
+    kubectl.args(["apply", "--namespace", namespace, "--validate=strict", "-f", "-"]);
+    let mut child = kubectl.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(manifest.as_bytes()).unwrap();
+    assert!(child.wait().unwrap().success());
+}
+
+#[test(stores)]
+async fn the_guides_manifest_elects_one_leader() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let (_, manifest) = GUIDE.split_once("```yaml\n").unwrap();
+    apply(cluster, &namespace, manifest.split_once("```").unwrap().0);
+
+    // No node runs the pod, so the test takes its account and its command from the Deployment.
+    let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments/janitor");
+    let pod = cluster.request("GET", &path, &Value::Null)["spec"]["template"]["spec"].take();
+    let container = &pod["containers"][0];
+    assert_eq!(container["env"], json!([{ "name": "LOCKKEEPER_URL", "value": "kubernetes://" }]));
+    assert_eq!(container["command"], json!(["lockkeeper", "elect", "janitor", "--", "./serve"]));
+    let account = pod["serviceAccountName"].as_str().unwrap();
+    let account_token = cluster.token_of(&namespace, account, "get", "janitor").await;
+    let url = cluster.url_of(cluster.address(), &namespace, &account_token);
+
+    let report = expect(0, &url, "doctor --name janitor");
+    assert!(report.contains("P14") && !report.contains("cannot watch"), "{report}");
+    let mut first = start(&url, "elect janitor");
+    let term = token(&mut first).await;
+    let mut second = start(&url, "elect janitor");
+    let found = show(&url, "janitor");
+    let process = &found["holders"][0]["process"];
+    assert_eq!((&found["token"], &process["pid"]), (&term.into(), &first.pid().into()));
+    let listed = cluster.kubectl().args(["get", "lease", "--namespace", &namespace]).output();
+    assert_contains(&text(&listed.unwrap().stdout), process["host"].as_str().unwrap());
+
+    first.terminate();
+    assert_eq!(exit_code(first).await, Some(143));
+    assert!(token(&mut second).await > term, "a token has fallen");
+}
+
+#[test(stores)]
+async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let url = format!("kubernetes+http://{}/{namespace}", cluster.proxy_address());
+    let spec = json!({ "holderIdentity": "pod-7_go", "leaseDurationSeconds": 3_600 });
+    cluster.request_lease("PUT", &namespace, "janitor", &json!({ "metadata": { "name": "janitor" }, "spec": spec }));
+
+    assert_contains(&expect(0, &url, "show janitor"), "pod-7_go");
+    assert_contains(&expect(0, &url, "ls"), "janitor");
+    let mut command = lockkeeper(&url);
+    command.args(["watch", "--json"]);
+    let mut watch = Process::from_command(command).unwrap();
+    assert_contains(&watch.next_line(TIMEOUT).await.unwrap(), "added");
+    expect(0, &url, "unlock --force janitor");
+    assert_contains(&watch.next_line(TIMEOUT).await.unwrap(), "removed");
+    assert_eq!(show(&url, "janitor")["state"], "free");
+
+    assert_contains(&expect(64, &url, "run janitor -- true"), "lockkeeper elect");
+    assert_contains(&expect(64, &url, "elect lock:janitor -- true"), "lower-case");
+    assert_contains(&expect(64, "kubernetes://", "elect janitor -- true"), "kubectl proxy");
+}
+
+#[test(stores)]
+async fn the_doctor_names_what_is_missing_and_stores_nothing() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    for (account, verbs, code, finding) in [
+        ("reader", &["get", "watch", "list"][..], 81, "permissions"),
+        ("updater", &["get", "update"], 81, "permissions"),
+        ("poller", &["get", "create", "update"], 0, "no-signals"),
+    ] {
+        let account_token = cluster.account(&namespace, account, verbs, &[]).await;
+        let url = cluster.url_of(cluster.address(), &namespace, &account_token);
+        assert_contains(&expect(code, &url, "doctor --json"), finding);
+    }
+    assert_contains(&expect(81, &cluster.url("absent"), "doctor"), "does not exist");
+    let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+    assert_eq!(cluster.request("GET", &leases, &Value::Null)["items"], json!([]));
+}
+
+#[test(timed)]
+async fn a_killed_or_frozen_leader_is_replaced_after_its_command_has_ended() {
+    let cluster = KubernetesCluster::shared().await;
+    let url = cluster.url(&cluster.fresh_namespace());
+    let candidate = || {
+        let mut command = lockkeeper(&url);
+        command.args(["elect", "--lease", "3s", "janitor", "--", "sh", "-c", "echo started $$; exec cat"]);
+        Process::from_command(command).unwrap()
+    };
+    let is_running = |pid: u64| {
+        let state = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+        state.is_ok_and(|state| !state.contains(") Z "))
+    };
+    let mut killed = candidate();
+    let first_command = token(&mut killed).await;
+    let mut frozen = candidate();
+    killed.kill().unwrap();
+    let second_command = token(&mut frozen).await;
+    assert!(!is_running(first_command), "two holders");
+
+    let mut last = candidate();
+    frozen.freeze();
+    token(&mut last).await;
+    assert!(!is_running(second_command), "two holders");
+}

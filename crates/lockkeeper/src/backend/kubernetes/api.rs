@@ -1,0 +1,330 @@
+//! The requests to the API server, and the meaning of its replies.
+//!
+//! [`ApiClient`] knows the paths and the status codes. It sends through an [`ApiTransport`], which is HTTP in a real
+//! keeper and a model of the server in the simulation.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::config::KubernetesConfig;
+use super::lease::{LeaseObject, LeaseWrite, UnusableLease, holder_of};
+use crate::base::clock::{AtomicMoment, Clock, Moment, unix_time};
+use crate::base::limits::ReplyPace;
+use crate::engine::{Cause, StepError};
+use crate::error::{Effect, Refusal};
+
+/// The largest reply or watch event that the client accepts.
+pub(super) const MAX_REPLY_BYTES: usize = 16 << 20;
+
+/// After this time the server ends a watch.
+pub(super) const WATCH_DURATION: Duration = Duration::from_secs(5 * 60);
+
+/// How many Leases one page of a listing has.
+const PAGE_SIZE: usize = 200;
+
+/// The pause after the status 429, in seconds, if the reply has no `Retry-After`.
+const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
+
+/// The longest `Retry-After` that the client obeys, in seconds. The API server itself asks for less.
+const MAX_RETRY_AFTER_SECS: u64 = 60;
+
+/// How much of a server's message an error quotes.
+const MAX_MESSAGE_CHARS: usize = 300;
+
+/// Carries requests to the API server.
+pub(crate) trait ApiTransport: fmt::Debug + Send + Sync {
+    /// Sends a request once, and returns any reply that arrives within `timeout`. An error says whether it was sent.
+    fn send(&self, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>>;
+
+    /// This machine's wall clock, for the times in a Lease.
+    fn unix_time(&self) -> Duration {
+        unix_time()
+    }
+}
+
+/// An HTTP request. Its path includes the query.
+#[derive(Clone, Debug)]
+pub(crate) enum ApiRequest {
+    Get(String),
+    /// A `GET` whose reply is a stream of events.
+    Watch(String),
+    /// The path and the JSON body.
+    Put(String, String),
+}
+
+/// An HTTP reply.
+#[derive(Default)]
+pub(crate) struct ApiReply {
+    pub(crate) status: u16,
+    /// The header `Retry-After`, in seconds.
+    pub(crate) retry_after: Option<u64>,
+    pub(crate) body: Vec<u8>,
+    /// Replaces `body` if a watch has the status 200. The stream ends with its connection.
+    pub(crate) chunks: Option<BoxStream<'static, Vec<u8>>>,
+}
+
+impl ApiReply {
+    /// The body as JSON, or `null` if it is anything else.
+    pub(crate) fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    /// Whether the server says that an object of this kind does not exist. A proxy's own 404 says no such thing.
+    fn is_missing(&self, kind: &str) -> bool {
+        self.status == 404 && self.json()["details"]["kind"] == kind
+    }
+
+    /// The server's explanation, shortened and without control characters.
+    fn message(&self) -> String {
+        let (json, text) = (self.json(), String::from_utf8_lossy(&self.body));
+        let message = json["message"].as_str().unwrap_or(&text).trim();
+        let printable = |character: char| if character.is_control() { ' ' } else { character };
+        message.chars().take(MAX_MESSAGE_CHARS).map(printable).collect()
+    }
+}
+
+/// How long the requests of one step may take, each alone and all together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepTimeout {
+    each: Duration,
+    total: Duration,
+    began: Instant,
+}
+
+impl StepTimeout {
+    pub(crate) fn total(total: Duration) -> Self {
+        let (each, began) = (total, Instant::now());
+        Self { each, total, began }
+    }
+
+    pub(super) fn each_at_most(self, longest: Duration) -> Self {
+        let each = self.each.min(longest);
+        Self { each, ..self }
+    }
+
+    fn for_next_request(self) -> Duration {
+        self.each.min(self.total.saturating_sub(self.began.elapsed()))
+    }
+}
+
+/// The client for the Leases of one namespace. It takes only names that [are valid](super::lease::check_name).
+#[derive(Debug)]
+pub(crate) struct ApiClient {
+    transport: Arc<dyn ApiTransport>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// The server's address, for errors.
+    server: String,
+    namespace: String,
+    /// The end of the pause that the server has asked for with the status 429.
+    throttled_until: AtomicMoment,
+    pace: ReplyPace,
+    round_trips: AtomicU64,
+}
+
+impl ApiClient {
+    pub(super) fn new(transport: Arc<dyn ApiTransport>, config: &KubernetesConfig, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            transport,
+            clock,
+            server: config.address(),
+            namespace: config.namespace.clone(),
+            throttled_until: AtomicMoment::default(),
+            pace: ReplyPace::new(),
+            round_trips: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn unix_time(&self) -> Duration {
+        self.transport.unix_time()
+    }
+
+    pub(super) fn round_trips(&self) -> u64 {
+        self.round_trips.load(Ordering::Relaxed)
+    }
+
+    /// The timeout of a step that no caller's timeout depends on, such as a renewal.
+    ///
+    /// After a lost reply, a renewal needs three requests: a write that conflicts, a read, and another write. If they
+    /// had to share the time for one, a slow server would end the term. So each gets `limit`, or more after a slow reply.
+    pub(super) fn background_timeout(&self, limit: Duration, lease: Duration) -> StepTimeout {
+        StepTimeout::total(Duration::MAX).each_at_most(self.pace.limit(limit, lease))
+    }
+
+    /// Returns the server's version, such as `v1.34.3`, or `None` if this account may not read it.
+    pub(crate) async fn server_version(&self, timeout: StepTimeout) -> Result<Option<String>, StepError> {
+        let reply = self.send(ApiRequest::Get("/version".to_owned()), timeout).await?;
+        match (reply.status, reply.json()["gitVersion"].as_str()) {
+            (200, Some(version)) => Ok(Some(version.to_owned())),
+            (403, _) => Ok(None),
+            _ => Err(self.error(&reply, Effect::None)),
+        }
+    }
+
+    /// Reads a Lease, which includes every write that the server has confirmed. Returns `None` if it is missing.
+    pub(crate) async fn get(&self, name: &str, timeout: StepTimeout) -> Result<Option<LeaseObject>, StepError> {
+        let reply = self.send(ApiRequest::Get(self.path(&format!("/{name}"))), timeout).await?;
+        if reply.is_missing("leases") {
+            return Ok(None);
+        }
+        self.lease_in(&reply, name, Effect::None).map(Some)
+    }
+
+    /// Writes a Lease, and returns it with its new version. Returns `None` if the write was based on an old version.
+    ///
+    /// This also creates Leases. A Role that is limited to one name permits that, but no `POST`.
+    pub(super) async fn put(
+        &self,
+        name: &str,
+        write: &LeaseWrite,
+        timeout: StepTimeout,
+    ) -> Result<Option<LeaseObject>, StepError> {
+        self.put_with_query(name, "", write, timeout).await
+    }
+
+    /// Asks the server whether it would let this account create or update a Lease. Nothing is stored.
+    #[cfg(feature = "doctor")]
+    pub(crate) async fn check_write(&self, name: &str, timeout: StepTimeout) -> Result<(), StepError> {
+        let write = LeaseWrite::creating(name, self.unix_time());
+        self.put_with_query(name, "?dryRun=All", &write, timeout).await.map(drop)
+    }
+
+    async fn put_with_query(
+        &self,
+        name: &str,
+        query: &str,
+        write: &LeaseWrite,
+        timeout: StepTimeout,
+    ) -> Result<Option<LeaseObject>, StepError> {
+        let request = ApiRequest::Put(self.path(&format!("/{name}{query}")), write.0.to_string());
+        let reply = self.send(request, timeout).await?;
+        if reply.status == 409 {
+            return Ok(None);
+        }
+        let stored = self.lease_in(&reply, name, Effect::Possible)?;
+        if !write.is_stored_in(&stored) {
+            let detail = format!("{} changed the holder or the duration of the written Lease", self.server);
+            return Err(StepError::possible(Cause::Unreachable(detail)));
+        }
+        Ok(Some(stored))
+    }
+
+    /// Starts to watch a Lease. The first event is its current state, if it exists.
+    pub(crate) async fn watch(
+        &self,
+        name: &str,
+        timeout: StepTimeout,
+    ) -> Result<BoxStream<'static, Vec<u8>>, StepError> {
+        let seconds = WATCH_DURATION.as_secs();
+        let query = format!("?watch=1&fieldSelector=metadata.name%3D{name}&timeoutSeconds={seconds}");
+        let mut reply = self.send(ApiRequest::Watch(self.path(&query)), timeout).await?;
+        reply.chunks.take().ok_or_else(|| self.error(&reply, Effect::None))
+    }
+
+    /// Returns the names of the Leases with a holder on one page, and the position of the next page.
+    ///
+    /// The `position` of the first page is empty.
+    pub(crate) async fn list_held(
+        &self,
+        position: &str,
+        timeout: StepTimeout,
+    ) -> Result<(Vec<String>, Option<String>), StepError> {
+        let position = utf8_percent_encode(position, NON_ALPHANUMERIC);
+        let query = format!("?limit={PAGE_SIZE}&continue={position}");
+        let reply = self.send(ApiRequest::Get(self.path(&query)), timeout).await?;
+        let page = reply.json();
+        if reply.status != 200 || page["kind"] != "LeaseList" {
+            return Err(self.error(&reply, Effect::None));
+        }
+        let leases = page["items"].as_array().into_iter().flatten();
+        let held = leases.filter(|lease| holder_of(lease).is_some());
+        let names = held.filter_map(|lease| lease["metadata"]["name"].as_str());
+        let next = page["metadata"]["continue"].as_str().filter(|next| !next.is_empty());
+        Ok((names.map(str::to_owned).collect(), next.map(str::to_owned)))
+    }
+
+    fn path(&self, rest: &str) -> String {
+        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.namespace)
+    }
+
+    /// Sends a request, unless the step has no time left or the server has asked for a pause.
+    async fn send(&self, request: ApiRequest, timeout: StepTimeout) -> Result<ApiReply, StepError> {
+        if Moment::of(&*self.clock) < self.throttled_until.get() {
+            return Err(self.throttled());
+        }
+        let time_left = timeout.for_next_request();
+        if time_left.is_zero() {
+            return Err(StepError::none(Cause::no_reply("answer", &self.server, timeout.total)));
+        }
+        self.round_trips.fetch_add(1, Ordering::Relaxed);
+        let (is_write, sent) = (matches!(request, ApiRequest::Put(..)), Instant::now());
+        let reply = self.transport.send(request, time_left).await;
+        self.pace.note(sent.elapsed());
+        match reply {
+            Ok(reply) if reply.status == 429 => {
+                let seconds = reply.retry_after.unwrap_or(DEFAULT_RETRY_AFTER_SECS);
+                let pause = Duration::from_secs(seconds.min(MAX_RETRY_AFTER_SECS));
+                self.throttled_until.raise(Moment::of(&*self.clock).plus(pause));
+                Err(self.throttled())
+            }
+            Err(error) if !is_write => Err(StepError::none(error.cause)),
+            reply => reply,
+        }
+    }
+
+    fn throttled(&self) -> StepError {
+        let detail = format!("{} is overloaded, and has asked for a pause (HTTP 429)", self.server);
+        StepError::refused(Refusal::TooManyClients, detail)
+    }
+
+    /// The Lease in a successful reply. `effect` is as for [`error`](Self::error).
+    fn lease_in(&self, reply: &ApiReply, name: &str, effect: Effect) -> Result<LeaseObject, StepError> {
+        match (reply.status, LeaseObject::parse(reply.json(), name)) {
+            (200 | 201, Ok(lease)) => Ok(lease),
+            (200 | 201, Err(UnusableLease::Version)) => {
+                let detail = format!("the resourceVersion of the Lease \"{name}\" is no integer below 2^53");
+                let cause = Cause::Refused(Refusal::TokenExhausted, detail);
+                Err(StepError { cause, effect })
+            }
+            _ => Err(self.error(reply, effect)),
+        }
+    }
+
+    /// The error for an unexpected reply. `effect` is that of the request, in case the reply does not rule it out.
+    fn error(&self, reply: &ApiReply, effect: Effect) -> StepError {
+        let (server, namespace, status) = (&self.server, &self.namespace, reply.status);
+        let message = reply.message();
+        // Such a reply counts as no answer. After the status 504, a write can still run much later.
+        let unanswered = |detail| StepError {
+            cause: Cause::Unreachable(detail),
+            effect,
+        };
+        match status {
+            401 => StepError::refused(
+                Refusal::Permission,
+                format!("{server} did not accept the token (HTTP 401); it is missing, invalid or expired"),
+            ),
+            403 => StepError::refused(
+                Refusal::Permission,
+                format!(
+                    "{message}; check that the namespace \"{namespace}\" exists, and that a Role in it grants this \
+                     account get, create and update on leases, and for listing also list"
+                ),
+            ),
+            404 if reply.is_missing("namespaces") => StepError::refused(
+                Refusal::Other,
+                format!("the namespace \"{namespace}\" does not exist; create it, or correct the URL"),
+            ),
+            200..300 => unanswered(format!("{server} sent a malformed reply; is it a Kubernetes API server?")),
+            408 | 500.. => unanswered(format!("{server} failed with HTTP {status}: {message}")),
+            _ => StepError::refused(Refusal::Other, format!("{server} replied with HTTP {status}: {message}")),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Finds the API server, the namespace and the token, from the URL or from the pod in which this process runs.
+//!
+//! The pod's token is used only if the URL names no host. So it can go to no other server than the pod's own.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use super::lease::is_label;
+use crate::connect::url::{ServerUrl, invalid, is_loopback};
+use crate::connect::{ConnectOptions, TlsSettings, authority};
+use crate::engine::StepError;
+use crate::error::Error;
+
+/// The scheme without TLS, which is meant for `kubectl proxy`.
+const PROXY_SCHEME: &str = "kubernetes+http";
+
+const PROXY_PORT: u16 = 8001;
+const HTTPS_PORT: u16 = 443;
+const MAX_NAMESPACE_BYTES: usize = 63;
+
+const URL_FORMS: &str = "in a pod, use kubernetes:// or kubernetes:///NAMESPACE; elsewhere, run `kubectl proxy` and use \
+                         kubernetes+http://127.0.0.1:8001/NAMESPACE";
+
+/// What Kubernetes tells a pod about its API server.
+#[derive(Clone, Debug)]
+pub(crate) struct PodEnvironment {
+    pub(crate) server: (String, u16),
+    /// The folder with the files `ca.crt`, `namespace` and `token` of the pod's service account.
+    pub(crate) account: PathBuf,
+}
+
+impl PodEnvironment {
+    /// Returns `None` outside a pod.
+    fn current() -> Option<Self> {
+        let host = env::var("KUBERNETES_SERVICE_HOST").ok().filter(|host| !host.is_empty())?;
+        let port = env::var("KUBERNETES_SERVICE_PORT").ok()?.parse().ok()?;
+        Some(Self {
+            server: (host, port),
+            account: PathBuf::from("/var/run/secrets/kubernetes.io/serviceaccount"),
+        })
+    }
+}
+
+/// The connection settings for one namespace.
+#[derive(Clone, Debug)]
+pub(crate) struct KubernetesConfig {
+    /// The host and port of the API server.
+    pub(super) server: (String, u16),
+    pub(super) namespace: String,
+    /// The file with the pod's token, if `server` is the pod's own.
+    token_file: Option<PathBuf>,
+    pub(crate) options: ConnectOptions,
+}
+
+impl KubernetesConfig {
+    pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
+        Self::from_url_in(url, PodEnvironment::current())
+    }
+
+    /// Parses `kubernetes://[:TOKEN@][HOST:PORT][/NAMESPACE]` or `kubernetes+http://HOST:PORT/NAMESPACE`.
+    pub(crate) fn from_url_in(url: &str, pod: Option<PodEnvironment>) -> Result<Self, Error> {
+        let url = ServerUrl::parse(url, &[])?;
+        url.check_path()?;
+        let is_encrypted = url.scheme != PROXY_SCHEME;
+        let mut tls = match TlsSettings::read(&url.parameters, PROXY_SCHEME, is_encrypted) {
+            Err(_) if !is_encrypted => return Err(invalid("TLS settings need a URL with kubernetes://")),
+            tls => tls?,
+        };
+        let mut namespace = url.path.trim_matches('/').to_owned();
+        let (_, hosts) = url.login_and_hosts();
+        let (server, token_file) = match &mut tls {
+            Some(tls) if hosts.is_empty() => {
+                let pod = pod.ok_or_else(|| invalid(format!("this process does not run in a pod; {URL_FORMS}")))?;
+                let own_namespace = read_account_file(&pod.account.join("namespace")).map_err(invalid)?;
+                if namespace.is_empty() {
+                    namespace = own_namespace;
+                }
+                tls.ca.get_or_insert(pod.account.join("ca.crt"));
+                (pod.server, Some(pod.account.join("token")))
+            }
+            _ => match &*url.hosts(if is_encrypted { HTTPS_PORT } else { PROXY_PORT })? {
+                [server] => (server.clone(), None),
+                _ => return Err(invalid("a Kubernetes URL has one host")),
+            },
+        };
+        if namespace.len() > MAX_NAMESPACE_BYTES || !is_label(&namespace) {
+            return Err(invalid(format!(
+                "the path must be a namespace, which has lower-case letters, digits and \"-\"; {URL_FORMS}"
+            )));
+        }
+        let login = url.login()?;
+        if login.user.is_some() {
+            return Err(invalid("Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE"));
+        }
+        Ok(Self {
+            server,
+            namespace,
+            token_file,
+            options: ConnectOptions::new(login, &url.parameters, tls)?,
+        })
+    }
+
+    /// Checks the settings after the builder has added its credentials.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        match (&self.options.tls, &self.token_file) {
+            (None, _) if self.options.has_credentials() => Err(invalid(
+                "kubernetes+http:// never sends a token, because it is not encrypted; leave the password out, or use \
+                 kubernetes://",
+            )),
+            (Some(tls), Some(_)) => tls.check(),
+            _ => self.options.check(&self.address(), is_loopback(&self.server.0)),
+        }
+    }
+
+    /// The server as `host:port`.
+    pub(crate) fn address(&self) -> String {
+        authority(&self.server.0, self.server.1)
+    }
+
+    /// Returns the token for one request: the user's password, or else the pod's token, which Kubernetes rotates.
+    pub(super) async fn current_token(&self) -> Result<Option<String>, StepError> {
+        match &self.token_file {
+            Some(file) if !self.options.has_credentials() => {
+                read_account_file(file).map(Some).map_err(StepError::not_sent)
+            }
+            _ => Ok(self.options.current_login(&self.address()).await?.password),
+        }
+    }
+}
+
+/// Reads a file of the service account. It lies in memory, so the read does not block.
+fn read_account_file(file: &Path) -> Result<String, String> {
+    let text = fs::read_to_string(file).map_err(|error| {
+        let file = file.display();
+        format!("cannot read {file}: {error}; the pod needs automountServiceAccountToken: true")
+    })?;
+    Ok(text.trim().to_owned())
+}

@@ -1,0 +1,144 @@
+//! Sends requests to the API server over HTTP/1.1, on streams from [`connect`](crate::connect).
+//!
+//! Each connection carries one request at a time, and is kept for the next. A watch keeps its connection for itself.
+
+use std::error::Error as _;
+use std::future::ready;
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{fmt, io, slice};
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use http_body_util::{BodyExt, Limited};
+use hyper::Request;
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
+use hyper_util::rt::TokioIo;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::api::{ApiReply, ApiRequest, ApiTransport, MAX_REPLY_BYTES};
+use super::config::KubernetesConfig;
+use crate::base::{lock, task};
+use crate::connect::{HostAddress, HostSearch};
+use crate::engine::{Cause, StepError};
+use crate::error::Effect;
+
+/// The most requests that wait for a reply at once, and so the most connections apart from those of watches.
+const MAX_REQUESTS: usize = 16;
+
+/// The connections of one keeper. Its requests must run on the keeper's runtime.
+#[derive(Debug)]
+pub(crate) struct HttpTransport {
+    config: KubernetesConfig,
+    idle: Mutex<Vec<SendRequest<String>>>,
+    slots: Semaphore,
+}
+
+impl ApiTransport for HttpTransport {
+    fn send(&self, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
+        Box::pin(async move {
+            let mut effect = Effect::None;
+            let reply = tokio::time::timeout(timeout, self.exchange(request, &mut effect)).await;
+            let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("answer", self.config.address(), timeout)));
+            // The address may lead to several servers, of which one has failed. New connections can reach the others.
+            if !reply.as_ref().is_ok_and(|reply| reply.status < 500) {
+                lock(&self.idle).clear();
+            }
+            reply.map_err(|cause| StepError { cause, effect })
+        })
+    }
+}
+
+impl HttpTransport {
+    pub(crate) const fn new(config: KubernetesConfig) -> Self {
+        Self {
+            config,
+            idle: Mutex::new(Vec::new()),
+            slots: Semaphore::const_new(MAX_REQUESTS),
+        }
+    }
+
+    /// Sends the request and reads its reply. Sets `effect` once the request may have left.
+    async fn exchange(&self, request: ApiRequest, effect: &mut Effect) -> Result<ApiReply, Cause> {
+        let is_watch = matches!(request, ApiRequest::Watch(_));
+        let request = self.with_headers(request).await?;
+        let _slot = self.slots.acquire().await;
+        let mut connection = self.connection().await?;
+        *effect = Effect::Possible;
+        let response = connection.send_request(request).await;
+        let (head, body) = response.map_err(|error| self.http_error(&error))?.into_parts();
+        let mut reply = ApiReply {
+            status: head.status.as_u16(),
+            retry_after: (head.headers.get(RETRY_AFTER)).and_then(|value| value.to_str().ok()?.parse().ok()),
+            ..ApiReply::default()
+        };
+        if is_watch && reply.status == 200 {
+            let chunks = body.into_data_stream().scan((), |(), chunk| ready(chunk.ok()));
+            reply.chunks = Some(chunks.map(Vec::from).boxed());
+        } else {
+            let body = Limited::new(body, MAX_REPLY_BYTES).collect().await;
+            reply.body = body.map_err(|error| self.unreachable(&error))?.to_bytes().into();
+            lock(&self.idle).push(connection);
+        }
+        Ok(reply)
+    }
+
+    async fn with_headers(&self, request: ApiRequest) -> Result<Request<String>, Cause> {
+        let (mut builder, body) = match request {
+            ApiRequest::Get(path) | ApiRequest::Watch(path) => (Request::get(path), String::new()),
+            ApiRequest::Put(path, body) => (Request::put(path).header(CONTENT_TYPE, "application/json"), body),
+        };
+        if let Some(token) = self.config.current_token().await.map_err(|error| error.cause)? {
+            builder = builder.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        }
+        let request = builder
+            .header(HOST, self.config.address())
+            .header(ACCEPT, "application/json")
+            .header(USER_AGENT, concat!("lockkeeper/", env!("CARGO_PKG_VERSION")))
+            .body(body);
+        request.map_err(|_| self.unreachable(&"the token or the host has a character that HTTP does not allow"))
+    }
+
+    /// Takes an idle connection that is still open, or opens a new one.
+    async fn connection(&self) -> Result<SendRequest<String>, Cause> {
+        let take_idle = || lock(&self.idle).pop();
+        while let Some(mut connection) = take_idle() {
+            if connection.ready().await.is_ok() {
+                return Ok(connection);
+            }
+        }
+        let search = HostSearch::of(slice::from_ref(&self.config.server));
+        let opened = search.run(|address| self.open(address).boxed()).await;
+        opened.map_err(|error| error.cause)
+    }
+
+    async fn open(&self, address: HostAddress) -> Result<SendRequest<String>, StepError> {
+        let stream = address.open(self.config.options.tls.as_ref()).await;
+        let stream = stream.map_err(|error| StepError::none(self.io_error(&error)))?;
+        let opened = handshake(TokioIo::new(stream)).await;
+        let (connection, driver) = opened.map_err(|error| StepError::none(self.http_error(&error)))?;
+        // The task ends when the connection is dropped and has no reply left to deliver.
+        task::spawn(&Handle::current(), driver.map(drop));
+        Ok(connection)
+    }
+
+    /// With TLS 1.3, the client learns only at its first read that the server has rejected its certificate.
+    fn http_error(&self, error: &hyper::Error) -> Cause {
+        match error.source().and_then(|source| source.downcast_ref()) {
+            Some(error) => self.io_error(error),
+            None => self.unreachable(error),
+        }
+    }
+
+    fn io_error(&self, error: &io::Error) -> Cause {
+        let tls = self.config.options.tls.as_ref();
+        let cause = tls.and_then(|tls| tls.cause(&self.config.address(), error));
+        cause.unwrap_or_else(|| self.unreachable(error))
+    }
+
+    fn unreachable(&self, reason: &dyn fmt::Display) -> Cause {
+        Cause::Unreachable(format!("{}: {reason}", self.config.address()))
+    }
+}

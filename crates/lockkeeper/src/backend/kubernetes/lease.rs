@@ -1,0 +1,263 @@
+//! The stored format of an election: a `Lease` of the API group `coordination.k8s.io`.
+//!
+//! The five fields of its `spec` mean what they mean to Go's client-go, so both libraries can share a Lease.
+//! Lockkeeper's own data, such as the term, is in annotations. `docs/protocol.md` lists them all.
+//!
+//! A write replaces the whole object. So each change here starts from a copy of the JSON that was read, which keeps the
+//! labels, annotations and owner references that others have set.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Map, Value, json};
+
+use crate::base::name::Name;
+use crate::base::owner::{Owner, is_own_id};
+use crate::base::process::Process;
+use crate::base::token::Token;
+use crate::engine::Acquire;
+use crate::error::{Error, InvalidInput};
+
+/// The annotation with the owner id to which the next three belong.
+const OWNER: &str = "lockkeeper/owner";
+const TERM: &str = "lockkeeper/term";
+const CANDIDATE: &str = "lockkeeper/candidate";
+const PROCESS: &str = "lockkeeper/process";
+
+/// The annotation that [`LeaseObject::touched`] changes.
+const REVOKED_VERSION: &str = "lockkeeper/revoked-version";
+
+const MAX_NAME_BYTES: usize = 253;
+
+/// The last Unix time that a Lease can store, which is the end of the year 9999.
+const MAX_TIME: Duration = Duration::from_secs(253_402_300_799);
+
+/// Checks that a name is valid for a Lease. A valid name needs no escaping in a URL.
+pub(crate) fn check_name(name: &Name) -> Result<(), Error> {
+    if name.as_str().len() <= MAX_NAME_BYTES && name.as_str().split('.').all(is_label) {
+        return Ok(());
+    }
+    let detail = format!(
+        "\"{name}\" cannot name a Kubernetes Lease; use at most {MAX_NAME_BYTES} lower-case letters, digits, \"-\" and \
+         \".\", with a letter or digit at both ends and around each dot, as in \"shop-janitor\""
+    );
+    Err(Error::invalid(InvalidInput::Name, detail))
+}
+
+/// Whether `text` has only lower-case letters, digits and inner hyphens.
+pub(super) fn is_label(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    !text.is_empty() && !text.starts_with('-') && !text.ends_with('-') && text.bytes().all(is_allowed)
+}
+
+/// A Lease that the server has sent.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaseObject {
+    /// Its `metadata` and its `spec` are JSON objects.
+    json: Value,
+    /// The `resourceVersion`. It rises with each write, also across a deletion.
+    pub(super) version: u64,
+}
+
+/// Why the JSON from the server is unusable as a Lease.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum UnusableLease {
+    Malformed,
+    /// Its version is no integer that fits a fencing token.
+    Version,
+}
+
+impl LeaseObject {
+    /// Validates the Lease `name`. Anything unexpected is an error, because a missing holder would mean that it is free.
+    pub(super) fn parse(json: Value, name: &str) -> Result<Self, UnusableLease> {
+        let (metadata, spec) = (&json["metadata"], &json["spec"]);
+        let is_lease = json["kind"] == "Lease" && metadata["name"] == name && metadata["uid"].is_string();
+        let has_annotations = matches!(metadata["annotations"], Value::Null | Value::Object(_));
+        let has_holder_field = spec.is_object() && matches!(spec["holderIdentity"], Value::Null | Value::String(_));
+        let version = metadata["resourceVersion"].as_str();
+        let version = version.filter(|_| is_lease && has_annotations && has_holder_field);
+        match version.ok_or(UnusableLease::Malformed)?.parse() {
+            Ok(version @ 1..Token::LIMIT) => Ok(Self { json, version }),
+            _ => Err(UnusableLease::Version),
+        }
+    }
+
+    /// The `holderIdentity`, or `None` if the Lease is free.
+    pub(super) fn holder(&self) -> Option<&str> {
+        holder_of(&self.json)
+    }
+
+    /// The holder's owner id. For the holder of another library, it is the whole `holderIdentity`.
+    pub(super) fn owner(&self) -> Option<&str> {
+        let holder = self.holder()?;
+        let own_id = holder.rsplit('_').next().filter(|id| is_own_id(id));
+        own_id.or(Some(holder))
+    }
+
+    pub(super) fn is_held_by(&self, owner: &Owner) -> bool {
+        self.owner() == Some(owner.as_str())
+    }
+
+    /// How long the holder keeps the Lease after each write. `None` if the Lease does not say.
+    pub(super) fn duration(&self) -> Option<Duration> {
+        let seconds = self.json["spec"]["leaseDurationSeconds"].as_u64();
+        seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
+    }
+
+    /// Whether both are versions of one object. A Lease that was deleted and created again is another object.
+    pub(super) fn has_same_uid(&self, other: &Self) -> bool {
+        self.json["metadata"]["uid"] == other.json["metadata"]["uid"]
+    }
+
+    /// Whether both have the same holder and the same renewal. They may differ in labels and annotations.
+    pub(super) fn has_same_spec(&self, other: &Self) -> bool {
+        self.json["spec"] == other.json["spec"]
+    }
+
+    /// The holder's term. `None` for the holder of another library.
+    pub(super) fn term(&self) -> Option<Token> {
+        let term = self.own_annotation(TERM)?.parse().ok()?;
+        (1..self.version).contains(&term).then(|| Token::new(term))
+    }
+
+    /// The text that observers see for the holder.
+    pub(super) fn candidate(&self) -> Option<&str> {
+        self.own_annotation(CANDIDATE).or(self.holder())
+    }
+
+    pub(super) fn process(&self) -> Option<Process> {
+        let mut parts = self.own_annotation(PROCESS)?.splitn(3, ' ');
+        let (host, pid, program) = (parts.next()?, parts.next()?, parts.next()?);
+        Some(Process::new(host, pid.parse().ok()?, program))
+    }
+
+    /// Reads an annotation of the current holder. Other libraries keep those of an earlier holder when they take over.
+    fn own_annotation(&self, key: &str) -> Option<&str> {
+        let annotations = &self.json["metadata"]["annotations"];
+        let is_current = annotations[OWNER] == self.owner()?;
+        annotations[key].as_str().filter(|_| is_current)
+    }
+
+    /// The write that starts a term, whose number is the version that it replaces. `now` is a Unix time.
+    pub(super) fn granted(&self, step: &Acquire, process: Option<&Process>, now: Duration) -> LeaseWrite {
+        let owner = step.owner.as_str();
+        let mut write = self.without_annotations();
+        let transitions = self.json["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
+        let spec = write.spec();
+        // `kubectl get lease` shows this field, and in a pod the host name is the name of the pod.
+        spec["holderIdentity"] = process.map_or(owner.to_owned(), |own| format!("{}_{owner}", own.host)).into();
+        spec["leaseDurationSeconds"] = whole_seconds(Duration::from_millis(step.lease));
+        spec["acquireTime"] = timestamp(now);
+        spec["renewTime"] = timestamp(now);
+        spec["leaseTransitions"] = transitions.saturating_add(1).min(i32::MAX.into()).into();
+        let annotations = write.annotations();
+        annotations[OWNER] = owner.into();
+        annotations[TERM] = self.version.to_string().into();
+        annotations[CANDIDATE] = step.candidate.as_deref().unwrap_or_default().into();
+        if let Some(Process { host, pid, program, .. }) = process {
+            annotations[PROCESS] = format!("{host} {pid} {program}").into();
+        }
+        write
+    }
+
+    /// The write that keeps the holder for another `duration`. `now` is a Unix time.
+    ///
+    /// client-go compares `renewTime` in whole seconds. It would miss a renewal within the second of the previous one,
+    /// and take over before our deadline. So the stored second always rises, even if the wall clock has not.
+    pub(super) fn renewed(&self, duration: Duration, now: Duration) -> LeaseWrite {
+        let previous = self.json["spec"]["renewTime"].as_str();
+        let previous = previous.and_then(|text| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok());
+        let next_second = Duration::from_secs(previous.unwrap_or_default().as_secs() + 1);
+        let mut write = LeaseWrite(self.json.clone());
+        write.spec()["leaseDurationSeconds"] = whole_seconds(duration);
+        write.spec()["renewTime"] = timestamp(now.max(next_second));
+        write
+    }
+
+    /// The write that removes the holder. `now` is a Unix time.
+    pub(super) fn released(&self, now: Duration) -> LeaseWrite {
+        self.without_annotations().vacated(now)
+    }
+
+    /// A write that changes only the version, so that the server rejects all delayed writes to the current one.
+    pub(super) fn touched(&self) -> LeaseWrite {
+        let mut write = LeaseWrite(self.json.clone());
+        // The server gives no new version to a write that changes nothing.
+        write.annotations()[REVOKED_VERSION] = self.version.to_string().into();
+        write
+    }
+
+    /// A copy without Lockkeeper's annotations.
+    fn without_annotations(&self) -> LeaseWrite {
+        let mut write = LeaseWrite(self.json.clone());
+        if let Some(annotations) = write.annotations().as_object_mut() {
+            annotations.retain(|key, _| ![OWNER, TERM, CANDIDATE, PROCESS, REVOKED_VERSION].contains(&key.as_str()));
+        }
+        write
+    }
+}
+
+/// The new content of a Lease. The server accepts it only in place of the version and `uid` that it contains.
+#[derive(Debug)]
+pub(crate) struct LeaseWrite(pub(super) Value);
+
+impl LeaseWrite {
+    /// The write that creates a missing Lease, without a holder. `now` is a Unix time.
+    ///
+    /// A grant must replace a known version. That version is its term, and changing the version revokes the grant's
+    /// request. So creating and acquiring are two writes.
+    pub(crate) fn creating(name: &str, now: Duration) -> Self {
+        let json = json!({
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            // The server ignores the version if the Lease is missing. No existing Lease has this one.
+            "metadata": { "name": name, "resourceVersion": "1" },
+            "spec": { "leaseTransitions": 0 },
+        });
+        Self(json).vacated(now)
+    }
+
+    /// Whether the server has stored the holder and the duration as sent. An admission webhook could change them.
+    pub(super) fn is_stored_in(&self, lease: &LeaseObject) -> bool {
+        let duration = |json: &Value| json["spec"]["leaseDurationSeconds"].as_u64();
+        holder_of(&self.0) == lease.holder() && duration(&self.0) == duration(&lease.json)
+    }
+
+    /// Clears the holder as client-go does. Some libraries ignore an empty holder, and wait for the one second.
+    fn vacated(mut self, now: Duration) -> Self {
+        let spec = self.spec();
+        spec["holderIdentity"] = "".into();
+        spec["leaseDurationSeconds"] = 1.into();
+        spec["acquireTime"] = timestamp(now);
+        spec["renewTime"] = timestamp(now);
+        self
+    }
+
+    fn spec(&mut self) -> &mut Value {
+        &mut self.0["spec"]
+    }
+
+    fn annotations(&mut self) -> &mut Value {
+        let annotations = &mut self.0["metadata"]["annotations"];
+        if annotations.is_null() {
+            *annotations = Map::new().into();
+        }
+        annotations
+    }
+}
+
+pub(super) fn holder_of(lease: &Value) -> Option<&str> {
+    let holder = lease["spec"]["holderIdentity"].as_str();
+    holder.filter(|holder| !holder.is_empty())
+}
+
+/// Rounds up, because other candidates must wait at least as long as the holder relies on the Lease.
+fn whole_seconds(duration: Duration) -> Value {
+    let seconds = duration.as_secs().saturating_add((duration.subsec_nanos() > 0).into());
+    seconds.into()
+}
+
+/// Formats a Unix time with exactly six decimals, as the server requires.
+fn timestamp(unix_time: Duration) -> Value {
+    let time = UNIX_EPOCH + unix_time.min(MAX_TIME);
+    humantime::format_rfc3339_micros(time).to_string().into()
+}

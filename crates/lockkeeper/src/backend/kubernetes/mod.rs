@@ -1,0 +1,211 @@
+//! Leader elections on Kubernetes, each stored in a `Lease` object of the API server.
+//!
+//! The API server offers little. It stores the object, gives each write a new version, and rejects a write that is
+//! based on an old version. It never expires a Lease, so the clients do that among themselves, in the same way as Go's
+//! client-go. The leader rewrites the Lease with each renewal. A candidate may replace a holder once it has seen no such
+//! write for the duration that the Lease states, measured on its own monotonic clock.
+//!
+//! From the top down:
+//!
+//! - This module implements [`Engine`], and rejects every object but the election.
+//! - [`steps`] acquires, renews and releases by conditional writes. [`watch`] wakes the waiting candidates.
+//! - [`observations`] remembers when this process last saw each Lease change.
+//! - [`lease`] is the stored format.
+//! - [`api`] builds the requests, and turns the replies into Leases or errors.
+//! - [`http`] sends the requests to the server that [`config`] has found. The simulation replaces it by a model.
+
+pub(crate) mod api;
+pub(crate) mod config;
+pub(crate) mod http;
+pub(crate) mod lease;
+mod observations;
+mod steps;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+
+use self::api::{ApiClient, ApiTransport, StepTimeout};
+use self::config::KubernetesConfig;
+use self::observations::LeaseObservations;
+use super::request_on;
+use crate::base::clock::{Clock, Moment};
+use crate::base::lease::DEFAULT_LEASE;
+use crate::base::name::Name;
+use crate::base::pattern::Pattern;
+use crate::base::process::Process;
+use crate::base::task::join_all;
+use crate::engine::{
+    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Lane, Listing, Renew, Reply, SignalTable,
+    Step, StepError, StepFuture, Subscription, Support, Target, Topic,
+};
+use crate::error::{Error, InvalidInput};
+
+const ONLY_ELECTIONS: &str = "Kubernetes supports only elections; call Keeper::election or run `lockkeeper elect`, and \
+                              keep other objects on Redis, PostgreSQL, etcd or ZooKeeper";
+
+/// The shortest lease. It is renewed once a second, and client-go could not tell more frequent renewals apart.
+const MIN_LEASE: Duration = Duration::from_secs(3);
+
+/// The engine for one namespace. All its requests run on the keeper's thread.
+#[derive(Debug)]
+pub(crate) struct KubernetesEngine {
+    pub(crate) client: Arc<LeaseClient>,
+    keeper: Handle,
+    /// How long the first connection and its reply may take.
+    connect_timeout: Duration,
+    next_renewal_group: AtomicU16,
+}
+
+/// The state that the steps and the watches of one keeper share.
+#[derive(Debug)]
+pub(crate) struct LeaseClient {
+    pub(crate) api: ApiClient,
+    observations: LeaseObservations,
+    /// Has a channel for each Lease that this process waits for, under the name of that Lease.
+    signals: Arc<SignalTable>,
+    /// How this process describes itself as a leader, unless the user has turned that off.
+    process: Option<Process>,
+}
+
+impl KubernetesEngine {
+    pub(crate) fn new(
+        transport: Arc<dyn ApiTransport>,
+        config: &KubernetesConfig,
+        records_process: bool,
+        clock: Arc<dyn Clock>,
+        keeper: Handle,
+    ) -> Arc<Self> {
+        let response_timeout = config.options.response_limit;
+        let client = Arc::new_cyclic(|client: &Weak<LeaseClient>| {
+            let client = Weak::clone(client);
+            let watch = move |channel: Arc<Channel>| {
+                let client = client.upgrade();
+                async move {
+                    if let Some(client) = client {
+                        client.keep_watching(&channel, response_timeout).await;
+                    }
+                }
+                .boxed()
+            };
+            LeaseClient {
+                api: ApiClient::new(transport, config, clock),
+                observations: LeaseObservations::default(),
+                signals: SignalTable::with_tasks(&keeper, watch),
+                process: records_process.then(|| Process {
+                    program: config.options.client_name.clone(),
+                    ..Process::current()
+                }),
+            }
+        });
+        Arc::new(Self {
+            client,
+            keeper,
+            connect_timeout: config.options.round_trip_limit(),
+            next_renewal_group: AtomicU16::new(0),
+        })
+    }
+}
+
+impl Engine for KubernetesEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.client.api.clock
+    }
+
+    fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        let (client, timeout) = (Arc::clone(&self.client), self.connect_timeout);
+        let version = async move { client.api.server_version(StepTimeout::total(timeout)).await };
+        Box::pin(async move {
+            let version = request_on(&self.keeper, version).await;
+            version.map(drop).map_err(|error| error.into_nameless_error("connecting"))
+        })
+    }
+
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        let client = Arc::clone(&self.client);
+        let work = async move {
+            let timeout = match lane {
+                Lane::Foreground => StepTimeout::total(limit),
+                Lane::Background => client.api.background_timeout(limit, step.lease().min(DEFAULT_LEASE)),
+            };
+            let sent = client.now();
+            Ok(Answer::new(client.perform(&step, timeout).await?, sent, 0))
+        };
+        Box::pin(async move { request_on(&self.keeper, work).await })
+    }
+
+    fn list<'a>(&'a self, cursor: Cursor, _: &'a Pattern, limit: Duration) -> Listing<'a> {
+        let (client, position) = (Arc::clone(&self.client), cursor.position::<String>());
+        request_on(&self.keeper, async move {
+            let (names, next) = client.api.list_held(&position, StepTimeout::total(limit)).await?;
+            Ok((names, next.map(Cursor::at)))
+        })
+    }
+
+    fn subscribe(&self, target: &Target, _: &Topic) -> Subscription {
+        self.client.signals.subscribe(target.name.as_str())
+    }
+
+    fn support(&self, target: &Target) -> Support {
+        Support {
+            refusal: (target.spec != &ELECTION).then_some(ONLY_ELECTIONS),
+            // Each Lease needs a request of its own, so a batch would only make one wait for another.
+            renewal_group: self.next_renewal_group.fetch_add(1, Ordering::Relaxed),
+            ..Support::of(target.spec)
+        }
+    }
+
+    fn validate(&self, name: &Name, lease: Duration) -> Result<(), Error> {
+        validate(name, lease)
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.client.api.round_trips()
+    }
+}
+
+impl LeaseClient {
+    async fn perform(&self, step: &Step, timeout: StepTimeout) -> Result<Reply, StepError> {
+        let check = |name| validate(name, step.lease()).map_err(|error| StepError::none(Cause::Invalid(error.into())));
+        Ok(match step {
+            Step::Acquire(acquire) => {
+                check(&acquire.target.name)?;
+                Reply::Acquired(self.acquire(acquire, timeout).await?)
+            }
+            Step::Renew(holds) => {
+                // A silent connection must fail early enough for the next renewal to fit into the lease.
+                let timeout = |hold: &Renew| timeout.each_at_most(Duration::from_millis(hold.longest) / 4);
+                Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, timeout(hold)))).await)
+            }
+            Step::Release(release) => Reply::Released(self.release(release, timeout).await?),
+            Step::ForceRelease(ForceRelease(target)) => {
+                Reply::ForceReleased(self.force_release(target.name.as_str(), timeout).await?)
+            }
+            Step::Inspect(Inspect(name)) => {
+                check(name)?;
+                Reply::Inspected(Box::new(self.inspect(name.as_str(), timeout).await?))
+            }
+            Step::Operate(operation) => return Err(StepError::not_offered(&operation.target)),
+        })
+    }
+
+    fn now(&self) -> Moment {
+        Moment::of(&*self.api.clock)
+    }
+}
+
+fn validate(name: &Name, lease: Duration) -> Result<(), Error> {
+    lease::check_name(name)?;
+    if lease < MIN_LEASE {
+        let detail = format!("{lease:?} is too short for Kubernetes, where the minimum is {MIN_LEASE:?}");
+        return Err(Error::invalid(InvalidInput::Lease, detail));
+    }
+    Ok(())
+}

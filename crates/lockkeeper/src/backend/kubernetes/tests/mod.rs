@@ -1,0 +1,5 @@
+//! Tests that need the inside of the engine. The others are in `tests/simulation/` and `tests/suite/`.
+
+mod config;
+mod contract;
+mod lease;

@@ -1,0 +1,70 @@
+//! Watches a Lease for as long as a candidate or an observer of this process waits for it.
+//!
+//! The watch wakes the waiters when the holder changes. It also records each renewal, without waking anybody. A crashed
+//! leader is therefore replaced one lease after its last renewal, although the candidates seldom send a request.
+//!
+//! A watch is only an optimisation, and needs a permission that a Role may lack. While there is none, the channel is
+//! not live, which makes the waiters poll.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::LeaseClient;
+use super::api::{MAX_REPLY_BYTES, WATCH_DURATION};
+use super::lease::LeaseObject;
+use crate::base::lease::DEFAULT_LEASE;
+use crate::base::limits::Backoff;
+use crate::engine::{Channel, StepError};
+
+impl LeaseClient {
+    /// Starts one watch after another, until the task is aborted.
+    pub(super) async fn keep_watching(&self, channel: &Channel, response_timeout: Duration) {
+        let (mut after_failure, mut after_denial) = (Backoff::new(), Backoff::after_denial());
+        loop {
+            let began = Instant::now();
+            // The server ends each watch. If it does not, the connection has fallen silent.
+            let watching = self.watch(channel, response_timeout);
+            let ended = timeout(WATCH_DURATION + response_timeout, watching).await;
+            if began.elapsed() >= WATCH_DURATION / 2 {
+                // The next watch begins with the current state, so the waiters miss nothing.
+                after_failure.reset();
+                continue;
+            }
+            channel.set_live(false);
+            let backoff = match ended {
+                Ok(Err(error)) if !error.is_transient() => &mut after_denial,
+                _ => &mut after_failure,
+            };
+            sleep(backoff.next()).await;
+        }
+    }
+
+    /// Applies the events of one watch. Returns when it ends, or sends anything but a change of the Lease.
+    async fn watch(&self, channel: &Channel, response_timeout: Duration) -> Result<(), StepError> {
+        let name = &**channel.name();
+        let timeout = self.api.background_timeout(response_timeout, DEFAULT_LEASE);
+        let mut chunks = self.api.watch(name, timeout).await?;
+        channel.set_live(true);
+        // Each event is one line of JSON, which may arrive in several chunks.
+        let mut buffer = Vec::new();
+        while buffer.len() <= MAX_REPLY_BYTES
+            && let Some(chunk) = chunks.next().await
+        {
+            buffer.extend(chunk);
+            while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let mut event: Value = serde_json::from_slice(&buffer[..end]).unwrap_or_default();
+                buffer.drain(..=end);
+                let object = event.get_mut("object").map(Value::take).unwrap_or_default();
+                match (event["type"].as_str(), LeaseObject::parse(object, name)) {
+                    (Some("ADDED" | "MODIFIED"), Ok(lease)) => drop(self.observe(name, lease, None)),
+                    (Some("DELETED"), _) => channel.signal(),
+                    _ => return Ok(()),
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! Checks what an account may do with the Leases of a Kubernetes namespace.
+//!
+//! An account for elections may not delete Leases, so a real election would leave one behind. The trials therefore send
+//! each kind of request by itself, and the write as a dry run.
+
+use std::time::Duration;
+
+use super::report::Severity::{Note, Serious};
+use super::report::{Diagnosis, Findings, Guarantee, Trial, Verdict};
+use crate::backend::kubernetes::api::{ApiClient, StepTimeout};
+use crate::backend::kubernetes::config::KubernetesConfig;
+use crate::backend::kubernetes::lease::check_name;
+use crate::base::name::Name;
+use crate::base::task::run_on;
+use crate::engine::{Cause, StepError};
+use crate::error::{Error, Refusal};
+use crate::keeper::KeeperBuilder;
+
+const GUARANTEE: Guarantee = Guarantee {
+    id: "P14",
+    deployment: "Kubernetes, for elections only",
+    promise: "there is one leader until its deadline, across any restart or failover of the API server",
+    breaks: "deleting the Lease, removing its holder, or restoring the cluster's etcd from a backup",
+};
+
+/// Diagnoses the namespace. The trials use the Lease `name`, and do not change it.
+pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&str>) -> Result<Diagnosis, Error> {
+    let name = name.map(Name::new).transpose()?;
+    name.as_ref().map_or(Ok(()), check_name)?;
+    let config = KubernetesConfig::from_url(url)?;
+    let (server, timeout) = (config.address(), config.options.round_trip_limit());
+    let (keeper, engine) = builder.build_on_kubernetes(config)?;
+    let diagnosing = async move {
+        let (api, mut out) = (&engine.client.api, Findings::default());
+        let version = api.server_version(StepTimeout::total(timeout)).await?;
+        let version = format!("Kubernetes {}", version.as_deref().unwrap_or("of an unknown version"));
+        let trials = match name {
+            Some(name) => run_trials(api, name.as_str(), timeout, &mut out).await,
+            None => Vec::new(),
+        };
+        Ok(Diagnosis {
+            trials,
+            ..Diagnosis::new(server, version, Some(GUARANTEE), out)
+        })
+    };
+    let diagnosis = run_on(keeper.core.executor.handle(), diagnosing).await;
+    let diagnosis = diagnosis.map_err(|_| Error::Closed)?;
+    diagnosis.map_err(|error: StepError| error.into_nameless_error("connecting"))
+}
+
+async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Findings) -> Vec<Trial> {
+    let timeout = || StepTimeout::total(timeout);
+    let read_and_write = async {
+        api.get(name, timeout()).await?;
+        api.check_write(name, timeout()).await
+    };
+    let election = trial("election", "read the Lease, and wrote it as a dry run", read_and_write.await);
+    let watch = trial("watch", "started a watch", api.watch(name, timeout()).await.map(drop));
+    let list = trial("list", "listed the Leases", api.list_held("", timeout()).await.map(drop));
+    match election.verdict {
+        Verdict::Works => {}
+        Verdict::Forbidden => out
+            .add(Serious, "permissions", "this account may not take part in the election")
+            .why("A service would get the same error.")
+            .remedy("Grant get, create and update on leases. If the Role is limited to one name, pass it (--name)."),
+        _ => out
+            .add(Serious, "cannot-lock", "this trial failed: election")
+            .why("A service would get the same error.")
+            .remedy("See the cause above."),
+    }
+    if watch.verdict != Verdict::Works {
+        out.add(Note, "no-signals", "this account cannot watch the Lease")
+            .why("Candidates poll once a second instead, and take over up to two seconds later.")
+            .remedy("Grant watch on leases.");
+    }
+    if list.verdict != Verdict::Works {
+        out.add(Note, "no-listing", "this account cannot list Leases")
+            .why("Elections work, but scans and the commands ls, watch and console do not.")
+            .remedy("If you need those, grant list on leases, without resourceNames.");
+    }
+    vec![election, watch, list]
+}
+
+fn trial(what: &'static str, success: &str, result: Result<(), StepError>) -> Trial {
+    let (verdict, detail) = match result {
+        Ok(()) => (Verdict::Works, success.to_owned()),
+        Err(error) => match error.cause {
+            Cause::Refused(Refusal::Permission, detail) => (Verdict::Forbidden, detail),
+            _ => (Verdict::Fails, error.into_nameless_error("diagnosing").to_string()),
+        },
+    };
+    Trial { what, verdict, detail }
+}

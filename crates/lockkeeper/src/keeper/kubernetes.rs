@@ -1,0 +1,31 @@
+//! Creates a keeper on Kubernetes.
+
+use std::sync::Arc;
+
+use super::{Keeper, KeeperBuilder};
+use crate::backend::kubernetes::KubernetesEngine;
+use crate::backend::kubernetes::config::KubernetesConfig;
+use crate::backend::kubernetes::http::HttpTransport;
+use crate::error::Error;
+
+impl KeeperBuilder {
+    /// Returns the keeper and its engine.
+    pub(crate) fn build_on_kubernetes(
+        mut self,
+        mut config: KubernetesConfig,
+    ) -> Result<(Keeper, Arc<KubernetesEngine>), Error> {
+        self.add_credentials(&mut config.options);
+        config.check()?;
+        let (executor, clock) = self.start()?;
+        self.settings.servers = config.address();
+        let engine = KubernetesEngine::new(
+            Arc::new(HttpTransport::new(config.clone())),
+            &config,
+            self.settings.records_process,
+            clock,
+            executor.handle().clone(),
+        );
+        let keeper = self.assemble(Arc::clone(&engine) as _, executor, config.options.response_limit);
+        Ok((keeper, engine))
+    }
+}

@@ -1,0 +1,192 @@
+//! The Kubernetes API server in memory, on which the shipped Kubernetes engine runs in virtual time.
+//!
+//! The model takes the engine's HTTP requests, with their paths and JSON, and only replaces the connections. The contract
+//! test (`backend/kubernetes/tests/contract.rs`) compares its replies with those of a real server.
+
+mod server;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use self::server::{LeaseServer, Watcher, target_of};
+use super::{Call, CallKind, Link};
+use crate::backend::kubernetes::KubernetesEngine;
+use crate::backend::kubernetes::api::{ApiReply, ApiRequest, ApiTransport};
+use crate::backend::kubernetes::config::KubernetesConfig;
+use crate::base::lock;
+use crate::engine::StepError;
+use crate::keeper::{Keeper, KeeperBuilder};
+
+/// The server's number in the network.
+const NODE: usize = 0;
+
+/// The Unix time at which each network starts, in seconds.
+const EPOCH_SECS: u64 = 1_800_000_000;
+
+/// One API server with one namespace. It is node 0 of its network, and clones share it.
+///
+/// A `GET` of a Lease is a [`CallKind::Read`], and a `PUT` is a [`CallKind::Commit`] whose detail is the body.
+#[derive(Clone, Debug, Default)]
+pub struct KubernetesModel(Arc<Mutex<ModelState>>);
+
+#[derive(Debug, Default)]
+struct ModelState {
+    server: LeaseServer,
+    /// The status, `Retry-After` and body that replace the replies to one kind of call.
+    replaced: BTreeMap<CallKind, (u16, Option<u64>, String)>,
+    /// The requests whose replies were replaced. They have not run.
+    intercepted: Vec<ApiRequest>,
+    /// By how many seconds the wall clock of each process is wrong.
+    clock_errors: BTreeMap<usize, i64>,
+}
+
+/// The Leases and the version counter at one moment.
+#[derive(Clone, Debug)]
+pub struct KubernetesBackup(BTreeMap<String, Value>, u64);
+
+impl KubernetesModel {
+    /// A keeper that has not sent a request yet.
+    pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
+        let config = KubernetesConfig::from_url("kubernetes+http://model/default").expect("the URL is valid");
+        let (records_process, timeout) = (builder.records_process(), config.options.response_limit);
+        link.keeper(builder, "the model", timeout, |clock, _, runtime| {
+            KubernetesEngine::new(self.transport(link), &config, records_process, clock, runtime)
+        })
+    }
+
+    pub(crate) fn transport(&self, link: &Link) -> Arc<dyn ApiTransport> {
+        let (model, link) = (self.clone(), link.clone());
+        Arc::new(ModelTransport { model, link })
+    }
+
+    /// The stored Lease, or `null`.
+    pub fn lease(&self, name: &str) -> Value {
+        self.state().server.leases.get(name).cloned().unwrap_or_default()
+    }
+
+    /// Changes an existing Lease without any validation, as another client would.
+    pub fn edit(&self, name: &str, change: impl FnOnce(&mut Value)) {
+        let mut lease = self.lease(name);
+        change(&mut lease);
+        self.state().server.store(name, lease, "MODIFIED");
+    }
+
+    /// Deletes an existing Lease.
+    pub fn delete(&self, name: &str) {
+        self.state().server.delete(name);
+    }
+
+    /// Copies the Leases.
+    pub fn back_up(&self) -> KubernetesBackup {
+        let server = &self.state().server;
+        KubernetesBackup(server.leases.clone(), server.revision)
+    }
+
+    /// Returns to a backup, with its lower versions, and ends all watches.
+    pub fn restore(&self, backup: KubernetesBackup) {
+        let server = &mut self.state().server;
+        KubernetesBackup(server.leases, server.revision) = backup;
+        server.watchers.clear();
+    }
+
+    /// Answers each call of this kind with a fixed reply from now on, instead of running it.
+    pub fn reply_with(&self, kind: CallKind, status: u16, retry_after: Option<u64>, body: &str) {
+        let reply = (status, retry_after, body.to_owned());
+        self.state().replaced.insert(kind, reply);
+    }
+
+    /// Ends all [fixed replies](Self::reply_with).
+    pub fn reply_normally(&self) {
+        self.state().replaced.clear();
+    }
+
+    /// Runs the requests that got a fixed reply, as the real server may after the status 504.
+    pub fn run_intercepted(&self) {
+        let state = &mut *self.state();
+        for request in std::mem::take(&mut state.intercepted) {
+            drop(state.server.serve(&request));
+        }
+    }
+
+    /// Makes the wall clock of one process wrong by this many seconds.
+    pub fn set_wall_clock_error(&self, link: &Link, seconds: i64) {
+        self.state().clock_errors.insert(link.number(), seconds);
+    }
+
+    fn state(&self) -> MutexGuard<'_, ModelState> {
+        lock(&self.0)
+    }
+}
+
+/// One process's way to the server.
+#[derive(Clone, Debug)]
+struct ModelTransport {
+    model: KubernetesModel,
+    link: Link,
+}
+
+impl ApiTransport for ModelTransport {
+    fn send(&self, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
+        let (kind, name) = target_of(&request);
+        let mut call = Call::new(kind, NODE);
+        call.names.push(name.to_owned());
+        if let ApiRequest::Put(_, body) = &request {
+            call.detail.clone_from(body);
+        }
+        let this = self.clone();
+        self.link.call(call, timeout, move || Ok(this.serve(&request)))
+    }
+
+    fn unix_time(&self) -> Duration {
+        let error = self.model.state().clock_errors.get(&self.link.number()).copied();
+        Duration::from_secs(EPOCH_SECS.saturating_add_signed(error.unwrap_or(0))) + self.link.network().now()
+    }
+}
+
+impl ModelTransport {
+    fn serve(&self, request: &ApiRequest) -> ApiReply {
+        let (kind, name) = target_of(request);
+        let state = &mut *self.model.state();
+        if let Some((status, retry_after, body)) = state.replaced.get(&kind).cloned() {
+            state.intercepted.push(request.clone());
+            return ApiReply {
+                status,
+                retry_after,
+                body: body.into(),
+                chunks: None,
+            };
+        }
+        let (status, body) = state.server.serve(request);
+        let mut reply = ApiReply {
+            status,
+            body: body.to_string().into(),
+            ..ApiReply::default()
+        };
+        if kind == CallKind::Watch {
+            let (events, mut received) = mpsc::unbounded_channel();
+            let link = self.link.clone();
+            state.server.add_watcher(Watcher {
+                name: name.to_owned(),
+                link: link.clone(),
+                events,
+            });
+            // TCP's keepalive ends a real watch that is cut off.
+            let ended = async move {
+                tokio::select! {
+                    biased;
+                    () = link.disconnected(NODE) => {}
+                    () = tokio::time::sleep(Duration::from_secs(300)) => {}
+                }
+            };
+            let chunks = stream::poll_fn(move |context| received.poll_recv(context));
+            reply.chunks = Some(chunks.take_until(ended).boxed());
+        }
+        reply
+    }
+}

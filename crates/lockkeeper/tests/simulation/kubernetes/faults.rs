@@ -1,0 +1,241 @@
+//! Lost, late and slow requests, outages, and an overloaded server.
+
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
+use lockkeeper::{Effect, Error, HoldState, Lease, Refusal};
+use tokio::time::{sleep, timeout};
+
+use super::{Cluster, LEASE, NAME, reads, takeover, writes};
+use crate::fixture::{ms, secs, soon, spawn, timed};
+
+const FAULTS: [Fault; 8] = [
+    Fault::Lose,
+    Fault::LoseReply,
+    Fault::DelayRequest(secs(5)),
+    Fault::DelayReply(secs(5)),
+    Fault::Repeat(secs(5)),
+    Fault::RefuseConnection,
+    Fault::ResetAfterRequest,
+    Fault::ResetInsteadOfReply,
+];
+
+/// Two terms in a row take about a dozen requests. Each of them suffers the fault in one run.
+#[test(paused, model = FAULTS)]
+async fn one_faulty_request_costs_no_term_and_leaves_no_holder(fault: Fault) {
+    for number in 1.. {
+        let cluster = Cluster::new();
+        let rule = cluster.network.on(Matcher::requests()).nth(number).inject(fault);
+        let ((_, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+        let term = leader.term();
+        sleep(secs(35)).await;
+        assert_eq!(leader.term(), term, "request {number}");
+        leader.resign().await.unwrap();
+        assert!(takeover(&leader, &standby).await < secs(4), "request {number}");
+        assert!(standby.term() > term, "a token has fallen");
+        standby.resign().await.unwrap();
+        sleep(secs(10)).await;
+        assert!(cluster.is_free(), "request {number}");
+        if rule.times_fired() == 0 {
+            return assert!(number > 10);
+        }
+    }
+}
+
+#[test(paused)]
+async fn a_retried_acquire_gets_the_term_of_its_first_request() {
+    let cluster = Cluster::new();
+    let (link, election) = cluster.election();
+    link.on(writes().containing("lockkeeper/term")).nth(1).lose_replies();
+    let leadership = election.campaign().await.unwrap();
+    assert_eq!(cluster.spec()["leaseTransitions"], 1);
+    assert_eq!(election.leader().await.unwrap().unwrap().term, Some(leadership.token()));
+    // The first request waited two seconds for its reply.
+    assert!(leadership.remaining() < secs(27), "{:?}", leadership.remaining());
+}
+
+#[test(paused)]
+async fn a_cancelled_acquire_cannot_run_late() {
+    let cluster = Cluster::new();
+    let (link, election) = cluster.election();
+    let held = link.on(writes().containing("lockkeeper/term")).hold_requests();
+    assert!(timeout(secs(1), election.campaign()).await.is_err());
+    sleep(secs(600)).await;
+    held.release();
+    cluster.network.settled().await;
+    assert!(held.times_fired() == 1 && cluster.is_free(), "{}", cluster.spec());
+}
+
+/// The acquire runs and is answered while the reply to the revocation's read is on its way.
+#[test(paused)]
+async fn a_cancelled_acquire_that_overtakes_its_revocation_is_released() {
+    let cluster = Cluster::new();
+    let (link, election) = cluster.election();
+    let held = link.on(writes().containing("lockkeeper/term")).hold_requests();
+    let campaign = spawn(async move { election.campaign().await });
+    held.fired().await;
+    let slow_read = link.on(reads()).nth(1).delay_replies(ms(100));
+    campaign.abort();
+    slow_read.fired().await;
+    held.release();
+    sleep(secs(1)).await;
+    assert!(cluster.spec()["leaseTransitions"] == 1 && cluster.is_free(), "{}", cluster.spec());
+}
+
+#[test(paused, model = [500, 504, 200])]
+async fn a_write_with_an_unclear_reply_is_revoked(status: u16) {
+    let cluster = Cluster::new();
+    let (_, election) = cluster.election();
+    election.campaign().await.unwrap().unlock().await.unwrap();
+    cluster.model.reply_with(CallKind::Commit, status, None, "{}");
+    assert_eq!(election.try_campaign().await.unwrap_err().effect(), Effect::Possible);
+    cluster.model.reply_normally();
+    sleep(secs(5)).await;
+    cluster.model.run_intercepted();
+    assert!(cluster.spec()["leaseTransitions"] == 1 && cluster.is_free(), "{}", cluster.spec());
+}
+
+#[test(paused)]
+async fn a_restart_or_a_freeze_of_some_seconds_costs_no_term() {
+    let cluster = Cluster::new();
+    let ((_, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let term = leader.term();
+    for round in 0..20 {
+        match round % 2 {
+            0 => cluster.network.stop(0),
+            _ => cluster.network.freeze(0),
+        }
+        sleep(secs(12)).await;
+        cluster.network.heal_all();
+        sleep(ms(5_700)).await;
+        assert_eq!((leader.term(), standby.term()), (term, None));
+    }
+    leader.resign().await.unwrap();
+    assert!(takeover(&leader, &standby).await <= ms(10), "the watch is back");
+}
+
+#[test(paused, model = [Fault::Lose, Fault::LoseReply, Fault::RefuseConnection])]
+async fn a_leader_that_is_cut_off_steps_down_first(fault: Fault) {
+    let cluster = Cluster::new();
+    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let outage = link.on(Matcher::any()).inject(fault);
+    takeover(&leader, &standby).await;
+    outage.remove();
+    sleep(secs(20)).await;
+    standby.resign().await.unwrap();
+    takeover(&standby, &leader).await;
+}
+
+#[test(paused)]
+async fn a_server_that_answers_within_a_tenth_of_the_lease_costs_no_term() {
+    let cluster = Cluster::new();
+    let (_, leader) = cluster.leader().await;
+    let term = leader.term();
+    cluster.network.set_latency(LEASE / 20);
+    let (_, standby) = cluster.standby().await;
+    sleep(10 * LEASE).await;
+    assert_eq!(leader.term(), term);
+    leader.resign().await.unwrap();
+    assert!(takeover(&leader, &standby).await < LEASE);
+}
+
+#[test(paused)]
+async fn the_shortest_lease_survives_a_silent_connection() {
+    let cluster = Cluster::new();
+    let (link, election) = cluster.election();
+    let leadership = election.lease(Lease::renewed(secs(3))).campaign().await.unwrap();
+    link.on(writes()).nth(1).black_hole();
+    sleep(secs(10)).await;
+    assert_eq!(leadership.state(), HoldState::Held);
+}
+
+#[test(paused)]
+async fn a_silent_renewal_does_not_delay_another_election() {
+    let cluster = Cluster::new();
+    let (link, keeper) = cluster.process();
+    let campaign = async |name| keeper.election(name).campaign().await.unwrap();
+    let (_stuck, healthy) = tokio::join!(campaign("stuck"), campaign("healthy"));
+    link.on(writes().named("stuck")).black_hole();
+    sleep(ms(10_100)).await;
+    assert!(healthy.remaining() > secs(28), "{:?}", healthy.remaining());
+}
+
+#[test(paused)]
+async fn no_request_is_sent_before_retry_after() {
+    let cluster = Cluster::new();
+    let (link, leader) = cluster.leader().await;
+    let term = leader.term();
+    cluster.network.clear_log();
+    cluster.model.reply_with(CallKind::Commit, 429, Some(4), "Too many requests");
+    sleep(secs(20)).await;
+    cluster.model.reply_normally();
+    sleep(secs(5)).await;
+    let sent = Vec::from_iter(link.log().iter().map(|call| call.at));
+    assert!(sent.len() == 4 && sent.is_sorted_by(|one, next| *one + secs(4) <= *next), "{sent:?}");
+    sleep(LEASE).await;
+    assert_eq!(leader.term(), term);
+}
+
+#[test(paused)]
+async fn an_overloaded_server_is_reported_as_such() {
+    let cluster = Cluster::new();
+    let (link, election) = cluster.election();
+    cluster.model.reply_with(CallKind::Read, 429, None, "");
+    let error = soon("the error", election.campaign()).await.unwrap_err();
+    let is_throttled = matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::TooManyClients);
+    assert!(is_throttled && error.is_retryable(), "{error}");
+    assert!(link.count(&reads()) <= 11);
+}
+
+#[test(paused)]
+async fn a_call_ends_on_time_although_it_needs_several_requests() {
+    let cluster = Cluster::new();
+    let (_, election) = cluster.election();
+    cluster.network.set_latency(ms(400));
+    let (result, took) = timed(election.max_wait(secs(2)).campaign()).await;
+    assert!(result.is_err() && took == secs(2), "{result:?} after {took:?}");
+    sleep(secs(10)).await;
+    assert!(cluster.is_free(), "{}", cluster.spec());
+}
+
+/// The late reply shows the Lease before a renewal. It must not start the wait for that renewal again.
+#[test(paused)]
+async fn an_overtaken_reply_does_not_delay_the_takeover() {
+    let cluster = Cluster::new();
+    let (leader_link, _leader) = cluster.leader().await;
+    let (link, election) = cluster.election();
+    let mut standby = election.stand().unwrap();
+    sleep(ms(9_500)).await;
+    link.on(reads()).nth(1).delay_replies(ms(1_500));
+    election.leader().await.unwrap();
+    leader_link.crash();
+    let (_, took) = timed(standby.changed()).await;
+    assert!(took < ms(29_100), "{took:?}");
+}
+
+#[test(paused)]
+async fn an_election_goes_on_after_a_restore_has_lowered_the_versions() {
+    let cluster = Cluster::new();
+    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let backup = cluster.model.back_up();
+    sleep(10 * LEASE).await;
+    link.crash();
+    cluster.model.restore(backup);
+    assert!(takeover(&leader, &standby).await <= 2 * LEASE);
+}
+
+#[test(paused, model = [true, false])]
+async fn a_standby_waits_out_the_holder_of_a_deleted_lease(may_watch: bool) {
+    for is_cut_off in [false, true] {
+        let cluster = Cluster::with_watch(may_watch);
+        let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+        sleep(secs(9)).await;
+        let (term, hold) = (leader.term(), leader.hold().unwrap());
+        if is_cut_off {
+            link.partition();
+        }
+        cluster.model.delete(NAME);
+        sleep(LEASE - ms(1)).await;
+        assert!(matches!(hold.state(), HoldState::Lost(_)) && cluster.is_free());
+        assert!(takeover(&leader, &standby).await < secs(2));
+        assert!(standby.term() > term, "a token has fallen");
+    }
+}

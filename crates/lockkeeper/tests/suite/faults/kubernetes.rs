@@ -1,0 +1,168 @@
+//! Elections on a real Kubernetes API server: permissions, connections and restarts.
+
+use std::time::Duration;
+
+use lockkeeper::{Credentials, Error, HoldState, Keeper, Lease, Refusal, TlsFault, Unlocked};
+use lockkeeper_testkit::{KubernetesCluster, Relay, wait_until};
+use serde_json::json;
+
+use crate::fixture::{PATIENCE, soon, spawn, until};
+
+const ELECT: [&str; 3] = ["get", "create", "update"];
+
+async fn connect(cluster: &KubernetesCluster, namespace: &str, token: &str) -> Result<Keeper, Error> {
+    Keeper::connect(&cluster.url_of(cluster.address(), namespace, token)).await
+}
+
+/// An administrator's keeper in a new namespace, which it reaches through a relay.
+async fn relayed(cluster: &KubernetesCluster) -> (Keeper, Relay, String) {
+    let (relay, namespace) = (Relay::start(cluster.address()), cluster.fresh_namespace());
+    let url = cluster.url_of(relay.address(), &namespace, KubernetesCluster::ADMIN_TOKEN);
+    (Keeper::connect(&url).await.unwrap(), relay, namespace)
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, expected: Refusal, text: &str) {
+    match result {
+        Err(Error::Refused { refusal, detail, .. }) if refusal == expected && detail.contains(text) => {}
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test(stores = [true, false])]
+async fn a_role_for_one_name_suffices(may_watch: bool) {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let verbs = Vec::from_iter(ELECT.into_iter().chain(may_watch.then_some("watch")));
+    let token = cluster.account(&namespace, "app", &verbs, &["janitor"]).await;
+    let first = connect(cluster, &namespace, &token).await.unwrap();
+    let second = connect(cluster, &namespace, &token).await.unwrap();
+
+    let leadership = first.election("janitor").campaign().await.unwrap();
+    let (election, requests) = (second.election("janitor"), second.stats().round_trips);
+    let next = spawn(async move { election.campaign().await });
+    until("a read, a watch and another read", async || second.stats().round_trips >= requests + 3).await;
+    leadership.unlock().await.unwrap();
+    drop(soon("the next leader", next).await.unwrap().unwrap());
+
+    let other = first.election("other").campaign().await;
+    assert_refused(other, Refusal::Permission, "get, create and update");
+    assert_refused(first.scan("*").unwrap().next().await, Refusal::Permission, "list");
+}
+
+#[test(stores)]
+async fn a_wrong_token_namespace_or_certificate_is_reported_as_such() {
+    let cluster = KubernetesCluster::shared().await;
+    assert_refused(connect(cluster, "default", "wrong").await, Refusal::Permission, "expired");
+
+    let keeper = Keeper::connect(&cluster.url("absent")).await.unwrap();
+    let campaign = keeper.election("janitor").campaign().await;
+    assert_refused(campaign, Refusal::Other, "\"absent\" does not exist");
+
+    let untrusted = Keeper::connect(&format!("kubernetes://:token@{}/default", cluster.address())).await;
+    let is_unknown = matches!(untrusted, Err(Error::Tls { fault, .. }) if fault == TlsFault::UnknownIssuer);
+    assert!(is_unknown, "{untrusted:?}");
+    let plain = Keeper::connect(&format!("kubernetes+http://{}/default", cluster.address())).await;
+    assert!(plain.is_err());
+}
+
+#[test(stores)]
+async fn a_credentials_function_provides_the_token() {
+    let cluster = KubernetesCluster::shared().await;
+    let token = |_| async { Ok(Credentials::password(KubernetesCluster::ADMIN_TOKEN)) };
+    let url = cluster.url_of(cluster.address(), &cluster.fresh_namespace(), "outdated");
+    let keeper = Keeper::builder().credentials(token).connect(&url).await.unwrap();
+    assert_eq!(keeper.election("janitor").leader().await, Ok(None));
+}
+
+#[test(stores)]
+async fn the_metadata_of_others_is_kept() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let url = format!("kubernetes+http://{}/{namespace}", cluster.proxy_address());
+    let election = Keeper::connect(&url).await.unwrap().election("janitor");
+    let leadership = election.campaign().await.unwrap();
+    let owner = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "shop", "uid": "1" });
+    let metadata = json!({ "labels": { "app": "shop" }, "annotations": { "team": "a" }, "ownerReferences": [owner] });
+    cluster.request_lease("PATCH", &namespace, "janitor", &json!({ "metadata": metadata }));
+    leadership.extend(Duration::from_secs(60)).await.unwrap();
+    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
+    election.campaign().await.unwrap().unlock().await.unwrap();
+
+    let lease = cluster.lease(&namespace, "janitor");
+    for field in ["labels", "annotations", "ownerReferences"] {
+        assert_eq!(lease["metadata"][field], metadata[field]);
+    }
+    assert_eq!(lease["spec"].as_object().unwrap().len(), 5, "{lease}");
+    assert_eq!(lease["spec"]["leaseTransitions"], 2);
+}
+
+#[test(stores)]
+async fn a_lost_reply_costs_no_term() {
+    let (keeper, relay, _) = relayed(KubernetesCluster::shared().await).await;
+    let leadership = keeper.election("janitor").campaign().await.unwrap();
+    relay.hold_replies();
+    let lose_reply = async {
+        until("the reply", async || relay.held_bytes() > 0).await;
+        relay.cut();
+        relay.release();
+    };
+    let (extended, ()) = tokio::join!(leadership.extend(Duration::from_secs(60)), lose_reply);
+    assert_eq!((extended, leadership.unlock().await), (Ok(()), Ok(Unlocked::Freed)));
+}
+
+#[test(stores)]
+async fn a_scan_covers_several_pages_on_few_connections() {
+    const LEASES: usize = 210;
+    let cluster = KubernetesCluster::shared().await;
+    let (keeper, relay, namespace) = relayed(cluster).await;
+    for number in 0..LEASES {
+        let (name, holder) = (format!("job-{number}"), if number % 3 == 0 { "go" } else { "" });
+        let lease = json!({ "metadata": { "name": name }, "spec": { "holderIdentity": holder } });
+        cluster.request_lease("PUT", &namespace, &name, &lease);
+    }
+    let (mut scan, mut found) = (keeper.scan("job-*").unwrap(), 0);
+    while scan.next().await.unwrap().is_some() {
+        found += 1;
+    }
+    assert_eq!(found, LEASES / 3);
+    assert!(relay.accepted() <= 16, "{}", relay.accepted());
+}
+
+#[test(timed)]
+async fn a_leader_whose_network_is_silent_steps_down_first() {
+    let cluster = KubernetesCluster::shared().await;
+    let (keeper, relay, namespace) = relayed(cluster).await;
+    let election = keeper.election("janitor").lease(Lease::renewed(Duration::from_secs(3)));
+    let leadership = election.campaign().await.unwrap();
+    let standby = Keeper::connect(&cluster.url(&namespace)).await.unwrap();
+    relay.hold();
+    let next = soon("the next leader", standby.election("janitor").campaign()).await;
+    assert!(matches!(leadership.state(), HoldState::Lost(_)), "two holders");
+    assert!(next.unwrap().token() > leadership.token());
+}
+
+#[test(timed)]
+async fn a_term_survives_a_restart_and_a_frozen_etcd() {
+    let cluster = KubernetesCluster::start(1).await;
+    let url = cluster.url(&cluster.fresh_namespace());
+    let (first, second) = (Keeper::connect(&url).await.unwrap(), Keeper::connect(&url).await.unwrap());
+    // Only the extensions below write, so the test does not depend on how long the server takes to start.
+    let lease = Duration::from_secs(300);
+    let leadership = first.election("janitor").lease(Lease::fixed(lease)).campaign().await.unwrap();
+    let standby = second.election("janitor").stand().unwrap();
+
+    cluster.kill(0);
+    let (extended, ()) = tokio::join!(leadership.extend(lease), cluster.restart(0));
+    assert_eq!(extended, Ok(()));
+
+    cluster.etcd().freeze(0);
+    let thaw = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        cluster.etcd().thaw(0);
+    };
+    let (extended, ()) = tokio::join!(leadership.extend(lease), thaw);
+    assert!(extended.is_ok() && !standby.is_leader(), "{extended:?}");
+    leadership.unlock().await.unwrap();
+    wait_until("the next leader", PATIENCE, async || standby.is_leader()).await;
+}

@@ -1,0 +1,235 @@
+//! One Lease shared with client-go and with two Rust crates. `dev/interop/test --kubernetes` builds them and runs this.
+//!
+//! Those libraries can have two leaders among themselves. So the tests assert only Lockkeeper's half: it never takes a
+//! live Lease, and never outlasts its own.
+
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use lockkeeper::{Candidacy, Election, Keeper, Lease};
+use lockkeeper_testkit::{KubernetesCluster, Process, Relay, wait_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+const NAME: &str = "janitor";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Starts a peer's driver.
+fn peer(library: &str, server: SocketAddr, namespace: &str, lease: Duration) -> Process {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/kubernetes");
+    let mut command = match library {
+        "client-go" => Command::new(format!("{folder}/go/target/driver")),
+        _ => Command::new(format!("{folder}/rust/target/debug/driver")),
+    };
+    command.args((library != "client-go").then_some(library));
+    command.args([&format!("http://{server}"), namespace, NAME, &lease.as_secs().to_string()]);
+    command.stderr(Stdio::null());
+    Process::from_command(command).expect("dev/interop/test --kubernetes builds the driver")
+}
+
+async fn leads(peer: &mut Process) {
+    peer.line_starting_with("leading", TIMEOUT).await.unwrap();
+}
+
+fn election(server: SocketAddr, namespace: &str, lease: Duration) -> Election {
+    let keeper = Keeper::connect_lazy(&format!("kubernetes+http://{server}/{namespace}")).unwrap();
+    keeper.election(NAME).lease(Lease::renewed(lease))
+}
+
+async fn elected(candidacy: &mut Candidacy) {
+    while timeout(TIMEOUT, candidacy.changed()).await.unwrap().unwrap().is_none() {}
+}
+
+async fn shares_a_lease_with(library: &str) {
+    const LEASE: Duration = Duration::from_secs(6);
+    let cluster = KubernetesCluster::shared().await;
+    let (server, namespace) = (cluster.proxy_address(), cluster.fresh_namespace());
+    let relay = Relay::start(server);
+    let election = election(relay.address(), &namespace, LEASE);
+
+    // The old replica leads, and the new one waits for its resignation.
+    let mut old = peer(library, server, &namespace, LEASE);
+    leads(&mut old).await;
+    let mut candidacy = election.stand().unwrap();
+    assert!(timeout(2 * LEASE, candidacy.changed()).await.is_err(), "two holders");
+    let leader = election.leader().await.unwrap().unwrap();
+    assert_eq!((leader.candidate, leader.term), (format!("peer-{}", old.pid()), None));
+    old.close_input();
+    elected(&mut candidacy).await;
+
+    // The deployment is rolled back, and our network falls silent.
+    let mut restored = peer(library, server, &namespace, LEASE);
+    sleep(2 * LEASE).await;
+    let term = candidacy.term().expect("the peer waits");
+    relay.hold();
+    leads(&mut restored).await;
+    assert!(!candidacy.is_leader(), "two holders");
+    relay.release();
+
+    // The peer is killed after a renewal that we have seen.
+    sleep(LEASE).await;
+    assert_eq!(election.leader().await.unwrap().unwrap().term, None);
+    let renewal = || cluster.lease(&namespace, NAME)["spec"]["renewTime"].take();
+    let (mut before_renewal, previous) = (Instant::now(), renewal());
+    wait_until("a renewal", TIMEOUT, async || {
+        let asked = Instant::now();
+        let is_renewed = renewal() != previous;
+        if !is_renewed {
+            before_renewal = asked;
+        }
+        is_renewed
+    })
+    .await;
+    restored.kill().unwrap();
+    elected(&mut candidacy).await;
+    assert!(before_renewal.elapsed() >= LEASE && candidacy.term() > Some(term));
+
+    // The peer can use the Lease that we have released.
+    candidacy.resign().await.unwrap();
+    leads(&mut peer(library, server, &namespace, LEASE)).await;
+}
+
+#[tokio::test]
+async fn client_go() {
+    shares_a_lease_with("client-go").await;
+}
+
+#[tokio::test]
+async fn kube_leader_election() {
+    shares_a_lease_with("kube-leader-election").await;
+}
+
+#[tokio::test]
+async fn kube_lease_manager() {
+    shares_a_lease_with("kube-lease-manager").await;
+}
+
+/// client-go's usual lease, which both libraries get in the comparison.
+const COMPARED_LEASE: Duration = Duration::from_secs(15);
+
+enum Candidate {
+    Ours(Candidacy),
+    Theirs(Process),
+}
+
+/// A candidate of either library, behind a relay that counts its requests.
+struct Measured {
+    candidate: Candidate,
+    relay: Relay,
+    requests: Arc<AtomicUsize>,
+}
+
+impl Measured {
+    async fn start(library: &str, server: SocketAddr, namespace: &str) -> Self {
+        let (counter, requests) = count_requests(server).await;
+        let relay = Relay::start(counter);
+        let candidate = match library {
+            "Lockkeeper" => Candidate::Ours(election(relay.address(), namespace, COMPARED_LEASE).stand().unwrap()),
+            _ => Candidate::Theirs(peer(library, relay.address(), namespace, COMPARED_LEASE)),
+        };
+        Self {
+            candidate,
+            relay,
+            requests,
+        }
+    }
+
+    /// Returns how long it took until this candidate led.
+    async fn leads(&mut self) -> Duration {
+        let began = Instant::now();
+        match &mut self.candidate {
+            Candidate::Ours(candidacy) => elected(candidacy).await,
+            Candidate::Theirs(process) => leads(process).await,
+        }
+        began.elapsed()
+    }
+
+    async fn resign(&mut self) {
+        match &mut self.candidate {
+            Candidate::Ours(candidacy) => candidacy.resign().await.unwrap(),
+            Candidate::Theirs(process) => process.close_input(),
+        }
+    }
+}
+
+/// Forwards plain HTTP to `server`. Returns the address for clients, and the number of their requests.
+async fn count_requests(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let result = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let requests = Arc::clone(&result.1);
+    let forward = async move |mut client: TcpStream, requests: Arc<AtomicUsize>| {
+        let mut upstream = TcpStream::connect(server).await?;
+        client.set_nodelay(true).and(upstream.set_nodelay(true))?;
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), upstream.split());
+        let counting = async {
+            let mut chunk = Vec::with_capacity(1 << 16);
+            while from_client.read_buf(&mut chunk).await? > 0 {
+                let starts_request = [&b"GET /"[..], b"PUT /", b"POST /"].iter().any(|start| chunk.starts_with(start));
+                requests.fetch_add(starts_request.into(), Ordering::Relaxed);
+                to_server.write_all(&chunk).await?;
+                chunk.clear();
+            }
+            to_server.shutdown().await
+        };
+        tokio::try_join!(counting, tokio::io::copy(&mut from_server, &mut to_client))
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client, Arc::clone(&requests)));
+        }
+    });
+    result
+}
+
+/// Returns the requests of a leader and of a standby in a minute, and the seconds to follow a resignation and a crash.
+async fn measure(library: &str) -> [f64; 4] {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let start = async || Measured::start(library, cluster.proxy_address(), &namespace).await;
+    let settle = || sleep(COMPARED_LEASE.mul_f64(0.3 + fastrand::f64()));
+    let mut first = start().await;
+    first.leads().await;
+    let mut second = start().await;
+    settle().await;
+
+    let take_counts = || [&first, &second].map(|one| one.requests.swap(0, Ordering::Relaxed) as f64);
+    take_counts();
+    sleep(Duration::from_secs(60)).await;
+    let [of_leader, of_standby] = take_counts();
+
+    let ((), after_resignation) = tokio::join!(first.resign(), second.leads());
+    let mut third = start().await;
+    settle().await;
+    second.relay.hold();
+    let after_crash = third.leads().await;
+    [of_leader, of_standby, after_resignation.as_secs_f64(), after_crash.as_secs_f64()]
+}
+
+#[tokio::test]
+#[ignore = "a measurement of two minutes; dev/interop/README.md has its command"]
+async fn comparison() {
+    const RUNS: usize = 9;
+    let runs = |library| join_all((0..RUNS).map(move |_| measure(library)));
+    let (ours, theirs) = tokio::join!(runs("Lockkeeper"), runs("client-go"));
+    let figures = [
+        "requests of the leader in a minute",
+        "requests of a standby in a minute",
+        "seconds to follow a resignation",
+        "seconds to follow a crash",
+    ];
+    println!("| median (highest) of {RUNS} | Lockkeeper | client-go |\n|---|--:|--:|");
+    for (index, figure) in figures.into_iter().enumerate() {
+        let [ours, theirs] = [&ours, &theirs].map(|runs| {
+            let mut values = Vec::from_iter(runs.iter().map(|run| run[index]));
+            values.sort_by(f64::total_cmp);
+            let decimals = if figure.starts_with("seconds") { 2 } else { 0 };
+            format!("{:.decimals$} ({:.decimals$})", values[RUNS / 2], values[RUNS - 1])
+        });
+        println!("| {figure} | {ours} | {theirs} |");
+    }
+}
