@@ -13,11 +13,9 @@ use tokio::time::timeout;
 use super::SessionEngine;
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::NameChange;
+use crate::base::limits::NO_REPLY_AFTER;
 use crate::base::name::{MARK_SUFFIX, Name};
 use crate::engine::{Action, NO_MARK, Operation, Outcome, StepError};
-
-/// How long a write waits for the removal of older marks. A process that exits after its job would otherwise leave them.
-const CLEAN_UP_WAIT: Duration = Duration::from_millis(250);
 
 impl SessionEngine {
     /// Reads or raises the mark.
@@ -55,7 +53,8 @@ impl SessionEngine {
             }
             Ok(())
         });
-        drop(timeout(CLEAN_UP_WAIT, cleaning).await);
+        // A process that exits right after its job would leave the older marks, so the reply waits briefly.
+        drop(timeout(NO_REPLY_AFTER, cleaning).await);
         Ok(())
     }
 
