@@ -23,7 +23,7 @@
 //! // Errors distinguish a busy lock from an unreachable server.
 //! match mutex.try_lock().await {
 //!     Ok(_) => unreachable!("the lock is held"),
-//!     Err(error) => assert!(error.is_contention()),
+//!     Err(error) => assert!(error.is_busy()),
 //! }
 //!
 //! guard.unlock().await?; // or drop the guard to release in the background

@@ -12,10 +12,10 @@ use lockkeeper_testkit::Process;
 use tokio::sync::oneshot;
 
 /// A virtual machine starts slowly on a busy machine.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest that any request may take; only a hung peer needs so long.
-const ANSWER_LIMIT: Duration = Duration::from_secs(120);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Outstanding requests, or `None` once the peer has exited.
 type Waiting = Option<HashMap<u64, oneshot::Sender<String>>>;
@@ -74,8 +74,8 @@ impl Peer {
             // Fail all outstanding requests.
             *locked(&answered) = None;
         });
-        if is_ready.recv_timeout(START_LIMIT).is_err() {
-            panic!("{shown} was not ready after {START_LIMIT:?}");
+        if is_ready.recv_timeout(START_TIMEOUT).is_err() {
+            panic!("{shown} was not ready after {START_TIMEOUT:?}");
         }
         Self {
             process: Mutex::new(process),
@@ -196,8 +196,8 @@ impl Pending {
     /// If the peer ends, or hangs.
     pub async fn answer(self) -> Result<String, Refused> {
         let line = self.line;
-        let Ok(answer) = tokio::time::timeout(ANSWER_LIMIT, self.answer).await else {
-            panic!("no answer to \"{line}\" after {ANSWER_LIMIT:?}");
+        let Ok(answer) = tokio::time::timeout(ANSWER_TIMEOUT, self.answer).await else {
+            panic!("no answer to \"{line}\" after {ANSWER_TIMEOUT:?}");
         };
         let answer = answer.unwrap_or_else(|_| panic!("the peer ended before it answered \"{line}\""));
         match answer.split_once(' ') {

@@ -138,7 +138,7 @@ async fn from_advisory_locks() {
     let stream = TcpStream::connect(server.address()).await.unwrap();
     let (mut client, driver) = Config::new().user("postgres").connect_raw(stream, NoTls).await.unwrap();
     tokio::spawn(driver);
-    let url = server.url() + "?connect-limit=20s";
+    let url = server.url() + "?connect-timeout=20s";
     // One process of each release.
     let first = server.client().await;
     let (second, third) = (

@@ -92,7 +92,7 @@ pub fn print_description() -> ExitCode {
 }
 
 /// The whole application.
-pub(crate) fn router(state: State, hosts: Hosts, time_limit: Duration) -> Router {
+pub(crate) fn router(state: State, hosts: Hosts, request_timeout: Duration) -> Router {
     let (api, _) = api().split_for_parts();
     let described = get(async || ([("content-type", "application/json")], description()));
     api.route("/", get(page::page))
@@ -103,7 +103,7 @@ pub(crate) fn router(state: State, hosts: Hosts, time_limit: Duration) -> Router
             Problem::new(Kind::MethodNotAllowed, "see /openapi.json for the available routes")
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(middleware::from_fn_with_state(time_limit, layers::limit_time))
+        .layer(middleware::from_fn_with_state(request_timeout, layers::enforce_timeout))
         .layer(middleware::from_fn(layers::refuse_cross_site))
         .layer(middleware::from_fn_with_state(hosts, layers::check_host))
         .layer(middleware::from_fn(layers::protect))

@@ -74,8 +74,8 @@ pub struct ServeArguments {
     pub max_connections: u32,
 
     /// Time limit for a whole request
-    #[arg(long, env = "FLASH_SALE_TIME_LIMIT", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
-    pub time_limit: Duration,
+    #[arg(long, env = "FLASH_SALE_REQUEST_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    pub request_timeout: Duration,
 
     /// How long running requests may continue after shutdown begins
     #[arg(long, env = "FLASH_SALE_GRACE", value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
@@ -135,7 +135,7 @@ impl Default for ServeArguments {
             think: Duration::from_millis(1),
             max_waiters: 2_000,
             max_connections: 4_096,
-            time_limit: Duration::from_secs(30),
+            request_timeout: Duration::from_secs(30),
             grace: Duration::from_secs(5),
             runs: None,
         }
@@ -176,7 +176,7 @@ mod tests {
             (typed.max_connections, typed.grace),
             (default.max_connections, default.grace)
         );
-        assert_eq!((typed.time_limit, typed.runs), (default.time_limit, default.runs));
+        assert_eq!((typed.request_timeout, typed.runs), (default.request_timeout, default.runs));
         assert!(typed.allows_runs());
     }
 

@@ -36,7 +36,7 @@ pub(crate) async fn observe(request: Request, next: Next) -> Response {
 }
 
 /// Times out slow requests. This cancels a wait for the lock, but a sale that holds the lock completes.
-pub(crate) async fn limit_time(State(limit): State<Duration>, request: Request, next: Next) -> Response {
+pub(crate) async fn enforce_timeout(State(limit): State<Duration>, request: Request, next: Next) -> Response {
     match tokio::time::timeout(limit, next.run(request)).await {
         Ok(response) => response,
         Err(_) => Problem::new(Kind::TimedOut, format!("timed out after {limit:?}")).into_response(),

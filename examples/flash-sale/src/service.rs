@@ -104,7 +104,7 @@ impl Service {
         let router = app::router(
             State::new(shop.clone(), runs.clone(), stop.clone()),
             hosts.clone(),
-            arguments.time_limit,
+            arguments.request_timeout,
         );
         let metrics = connections::serve(
             metrics_listener,

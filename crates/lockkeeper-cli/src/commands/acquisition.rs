@@ -138,7 +138,7 @@ pub(super) async fn acquire(
     match acquired {
         Ok(Some(acquired)) => Ok(acquired),
         Ok(None) => Err(AcquireError::skipped(&request.names[0])),
-        Err(error) if !error.is_contention() && !matches!(error, Error::TimedOut { .. }) => Err(error.into()),
+        Err(error) if !error.is_busy() && !matches!(error, Error::TimedOut { .. }) => Err(error.into()),
         Err(busy) => {
             confirmation.await?;
             Err(explain(keeper, request, busy, deadline).await)

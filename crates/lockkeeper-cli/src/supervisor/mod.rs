@@ -207,7 +207,7 @@ impl Supervisor {
         daemons: Daemons,
     ) -> io::Result<CommandEnd> {
         let standby = match self.standby.take() {
-            Some(standby) => standby.mended(words, &self.signals)?,
+            Some(standby) => standby.repaired(words, &self.signals)?,
             None => Standby::start(words, &self.signals)?,
         };
         self.has_launched = true;

@@ -31,7 +31,7 @@ impl Standby {
     }
 
     /// Replaces the processes if one of them was killed or stopped during the wait.
-    pub(super) fn mended(mut self, words: &[OsString], signals: &Signals) -> io::Result<Self> {
+    pub(super) fn repaired(mut self, words: &[OsString], signals: &Signals) -> io::Result<Self> {
         if self.launch.is_waiting()? && self.guardian.check()? {
             return Ok(self);
         }

@@ -3,7 +3,6 @@
 pub(crate) mod clock;
 pub(crate) mod kind;
 pub(crate) mod lease;
-pub(crate) mod limits;
 pub(crate) mod name;
 pub(crate) mod owner;
 pub(crate) mod pattern;
@@ -11,6 +10,7 @@ pub(crate) mod per_server;
 pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod task;
+pub(crate) mod timeouts;
 pub(crate) mod token;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -7,7 +7,7 @@ use std::{fmt, io, thread};
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time;
 
 use crate::base::random::HashMap;
 use crate::base::{lock, task};
@@ -86,9 +86,9 @@ impl CredentialsSource {
     }
 
     /// Calls the function, and cancels it after `limit` or when this future is dropped. All errors are transient.
-    pub(crate) async fn fetch(&self, server: &str, limit: Duration) -> Result<Credentials, StepError> {
-        let result = timeout(limit, self.call(server.to_owned())).await;
-        let result = result.unwrap_or_else(|_| Err(format!("timed out after {limit:?}")));
+    pub(crate) async fn fetch(&self, server: &str, timeout: Duration) -> Result<Credentials, StepError> {
+        let result = time::timeout(timeout, self.call(server.to_owned())).await;
+        let result = result.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")));
         let credentials = result.map_err(|why| StepError::not_sent(format!("the credentials function {why}")))?;
         if let Some(user) = &credentials.user {
             lock(&self.state).users.insert(server.to_owned(), user.clone());

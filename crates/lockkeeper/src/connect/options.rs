@@ -7,12 +7,12 @@ use std::time::Duration;
 use super::TlsSettings;
 use super::credentials::CredentialsSource;
 use super::url::{Login, UrlParameters, invalid};
-use crate::base::limits::RESPONSE_LIMIT;
+use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::base::process::{Process, label};
 use crate::engine::StepError;
 use crate::error::Error;
 
-const DEFAULT_CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings that the URLs of all stores share.
 #[derive(Clone)]
@@ -24,32 +24,32 @@ pub(crate) struct ConnectOptions {
     require_auth: bool,
     /// Set exactly when the connections are encrypted.
     pub(crate) tls: Option<TlsSettings>,
-    pub(crate) response_limit: Duration,
+    pub(crate) response_timeout: Duration,
     /// Limits one connection attempt. A credentials function gets the same time before that.
-    pub(crate) connect_limit: Duration,
+    pub(crate) connect_timeout: Duration,
     /// The program name that other clients see for this holder.
     pub(crate) client_name: String,
 }
 
 impl ConnectOptions {
     /// How long a new connection and one reply may take together.
-    pub(crate) fn round_trip_limit(&self) -> Duration {
-        self.connect_limit.saturating_add(self.response_limit)
+    pub(crate) fn round_trip_timeout(&self) -> Duration {
+        self.connect_timeout.saturating_add(self.response_timeout)
     }
 
     /// Reads the common parameters, apart from those for TLS.
     pub(crate) fn new(login: Login, parameters: &UrlParameters, tls: Option<TlsSettings>) -> Result<Self, Error> {
-        let response_limit = parameters.time("response-limit")?.unwrap_or(RESPONSE_LIMIT);
-        if response_limit > RESPONSE_LIMIT {
-            return Err(invalid("response-limit must be at most 2s"));
+        let response_timeout = parameters.time("response-timeout")?.unwrap_or(RESPONSE_TIMEOUT);
+        if response_timeout > RESPONSE_TIMEOUT {
+            return Err(invalid("response-timeout must be at most 2s"));
         }
         Ok(Self {
             login,
             credentials: None,
             require_auth: parameters.flag("require-auth")?,
             tls,
-            response_limit,
-            connect_limit: parameters.time("connect-limit")?.unwrap_or(DEFAULT_CONNECT_LIMIT),
+            response_timeout,
+            connect_timeout: parameters.time("connect-timeout")?.unwrap_or(DEFAULT_CONNECT_TIMEOUT),
             client_name: (parameters.get("client-name")).map_or_else(|| Process::current().program, label),
         })
     }
@@ -85,7 +85,7 @@ impl ConnectOptions {
         let Some(source) = &self.credentials else {
             return Ok(self.login.clone());
         };
-        let credentials = source.fetch(server, self.connect_limit).await?;
+        let credentials = source.fetch(server, self.connect_timeout).await?;
         let login = Login {
             user: credentials.user.or_else(|| self.login.user.clone()),
             password: Some(credentials.password),

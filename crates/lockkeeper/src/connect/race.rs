@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
-use crate::base::limits::MIN_POLL_PAUSE;
+use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::engine::{Cause, StepError};
 
 /// The timing of a race between numbered candidates.
@@ -24,7 +24,7 @@ pub(crate) struct Race {
     pub(crate) stagger: Duration,
     /// After this time a silent candidate gets a further attempt. The earlier one may have been lost in an outage.
     pub(crate) repeat_after: Duration,
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Race {
@@ -33,7 +33,7 @@ impl Race {
         Self {
             stagger,
             repeat_after: Duration::MAX,
-            limit: Duration::MAX,
+            timeout: Duration::MAX,
         }
     }
 
@@ -52,7 +52,7 @@ impl Race {
         // When each candidate is tried next. The list ends with the first one that has not started.
         let mut due = vec![Duration::ZERO];
         while errors.contains(&None)
-            && began.elapsed() < self.limit
+            && began.elapsed() < self.timeout
             && let Some(next) = (0..candidates.min(due.len())).min_by_key(|&candidate| due[candidate])
         {
             let now = began.elapsed();
@@ -63,7 +63,7 @@ impl Race {
                 due.extend((next == unstarted).then_some(now + self.stagger));
                 continue;
             }
-            match timeout(due[next].min(self.limit).saturating_sub(now), running.next()).await {
+            match time::timeout(due[next].min(self.timeout).saturating_sub(now), running.next()).await {
                 Ok(Some((_, Ok(found)))) => return Ok(found),
                 Ok(Some((failed, Err(error)))) => {
                     let retry = began.elapsed() + self.stagger.max(MIN_POLL_PAUSE);
@@ -103,7 +103,7 @@ mod tests {
         let race = Race {
             stagger: Duration::from_millis(200),
             repeat_after: Duration::from_millis(500),
-            limit: Duration::from_millis(650),
+            timeout: Duration::from_millis(650),
         };
         let began = Instant::now();
         let mut attempts = Vec::new();

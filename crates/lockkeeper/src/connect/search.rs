@@ -18,7 +18,7 @@ pub(crate) struct HostSearch<'a> {
     pub(crate) first: usize,
     pub(crate) stagger: Duration,
     pub(crate) repeat_after: Duration,
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl<'a> HostSearch<'a> {
@@ -30,7 +30,7 @@ impl<'a> HostSearch<'a> {
             first: 0,
             stagger: Duration::from_millis(50),
             repeat_after: Duration::MAX,
-            limit: Duration::MAX,
+            timeout: Duration::MAX,
         }
     }
 
@@ -44,7 +44,7 @@ impl<'a> HostSearch<'a> {
         let race = Race {
             stagger: self.stagger,
             repeat_after: self.repeat_after,
-            limit: self.limit,
+            timeout: self.timeout,
         };
         // A silent address must not hide that another address of its host has refused for good.
         let refusal = OnceLock::new();
@@ -87,6 +87,6 @@ impl<'a> HostSearch<'a> {
 
     fn error(&self, cause: Option<Cause>) -> StepError {
         let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
-        StepError::none(cause.unwrap_or_else(|| Cause::no_reply("connection", hosts.join(","), self.limit)))
+        StepError::none(cause.unwrap_or_else(|| Cause::no_reply("connection", hosts.join(","), self.timeout)))
     }
 }

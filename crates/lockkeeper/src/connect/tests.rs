@@ -9,12 +9,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use lockkeeper_testkit::{Authority, Ensemble, RedisServer, Relay, Store, wait_until};
-use tokio::time::timeout;
+use tokio::time;
 
 use crate::{Error, Keeper};
 
 /// A generous time limit whose only purpose is to fail a hung test.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
@@ -28,7 +28,7 @@ fn publish(host: &str, relays: &[&Relay]) {
 }
 
 async fn lock_and_unlock(keeper: &Keeper) {
-    let mutex = keeper.mutex("free").max_wait(PATIENCE);
+    let mutex = keeper.mutex("free").max_wait(LONG_TIMEOUT);
     let guard = mutex.lock().await.unwrap();
     // On an overloaded machine the reply may be late. The next call then shows that the lock was released.
     drop(guard.unlock().await);
@@ -40,8 +40,8 @@ async fn any_address_will_do(url: &str, host: &str, server: SocketAddr) {
     publish(host, &[&first, &second, &third]);
     first.hold();
     let keeper = Keeper::connect(url).await.unwrap();
-    let guard = keeper.mutex("held").max_wait(PATIENCE).lock().await.unwrap();
-    wait_until("an attempt", PATIENCE, async || first.held_bytes() > 0).await;
+    let guard = keeper.mutex("held").max_wait(LONG_TIMEOUT).lock().await.unwrap();
+    wait_until("an attempt", LONG_TIMEOUT, async || first.held_bytes() > 0).await;
 
     second.hold();
     lock_and_unlock(&keeper).await;
@@ -58,7 +58,7 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
     let url = |host| {
         let ca = authority.file().display();
         format!(
-            "{scheme}://{host}?connect-limit=20s&tls-ca={ca}&{}",
+            "{scheme}://{host}?connect-timeout=20s&tls-ca={ca}&{}",
             identity(authority)
         )
     };
@@ -92,14 +92,14 @@ fn identity(authority: &Authority) -> String {
 #[test(stores)]
 async fn every_address_of_a_redis_server_is_a_candidate() {
     let server = RedisServer::start();
-    any_address_will_do("redis://redis.test?connect-limit=20s", "redis.test", server.address()).await;
+    any_address_will_do("redis://redis.test?connect-timeout=20s", "redis.test", server.address()).await;
 }
 
 #[test(stores)]
 async fn every_address_of_a_store_is_a_candidate() {
     let on = async |store: Store| {
         let (ensemble, host) = (Ensemble::shared(store).await, format!("{}.test", store.scheme()));
-        let url = format!("{}://{host}{}?connect-limit=20s", store.scheme(), ensemble.fresh_root());
+        let url = format!("{}://{host}{}?connect-timeout=20s", store.scheme(), ensemble.fresh_root());
         any_address_will_do(&url, &host, ensemble.address(0)).await;
     };
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
@@ -133,11 +133,11 @@ async fn a_keeper_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     publish("outage.test", &[&lost]);
     lost.hold();
     let healing = async {
-        wait_until("an attempt", PATIENCE, async || lost.held_bytes() > 0).await;
+        wait_until("an attempt", LONG_TIMEOUT, async || lost.held_bytes() > 0).await;
         publish("outage.test", &[&healed]);
     };
-    let connecting = Keeper::connect("etcd://outage.test/outage?connect-limit=1h");
-    let (connected, ()) = tokio::join!(timeout(PATIENCE, connecting), healing);
+    let connecting = Keeper::connect("etcd://outage.test/outage?connect-timeout=1h");
+    let (connected, ()) = tokio::join!(time::timeout(LONG_TIMEOUT, connecting), healing);
     connected.unwrap().unwrap();
 }
 
@@ -150,7 +150,7 @@ async fn a_silent_address_does_not_hide_the_refusal_of_another() {
     NAMES.lock().unwrap().insert(hosts[0].0.clone(), addresses.into());
     let denied = StepError::none(Cause::Refused(crate::Refusal::Permission, String::new()));
     let search = super::HostSearch {
-        limit: Duration::from_secs(1),
+        timeout: Duration::from_secs(1),
         ..super::HostSearch::of(&hosts)
     };
     let found = search.run::<()>(|address| match address.socket.port() {

@@ -12,8 +12,8 @@ use crate::error::{Error, InvalidInput};
 
 /// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
 pub(crate) const COMMON_PARAMETERS: [&str; 8] = [
-    "response-limit",
-    "connect-limit",
+    "response-timeout",
+    "connect-timeout",
     "client-name",
     "require-auth",
     "tls-ca",

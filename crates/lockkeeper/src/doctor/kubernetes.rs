@@ -28,7 +28,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
     let name = name.map(Name::new).transpose()?;
     name.as_ref().map_or(Ok(()), check_name)?;
     let config = KubernetesConfig::from_url(url)?;
-    let (server, timeout) = (config.address(), config.options.round_trip_limit());
+    let (server, timeout) = (config.address(), config.options.round_trip_timeout());
     let (keeper, engine) = builder.build_on_kubernetes(config)?;
     let diagnosing = async move {
         let (api, mut out) = (&engine.client.api, Findings::default());

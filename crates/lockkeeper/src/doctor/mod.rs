@@ -34,7 +34,7 @@ impl KeeperBuilder {
     ///
     /// The trials add a random suffix to `name`, so pass a name that the user may use. The URL's `prefix` applies to it.
     /// All that they store is removed or expires. Without a name there are no trials. The time limits of the checks and
-    /// trials follow the URL's `connect-limit` and `response-limit`.
+    /// trials follow the URL's `connect-timeout` and `response-timeout`.
     ///
     /// On PostgreSQL this never installs or migrates the schema. If a keeper would have to, or if this role cannot lock,
     /// there are no trials, and the finding `trials-skipped` says why.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join};
-use tokio::time::timeout;
+use tokio::time;
 
 use super::report::Severity::{Serious, Warning};
 use super::report::{Findings, Trial, Verdict};
@@ -17,8 +17,8 @@ type TrialResult = Result<(Verdict, String), Error>;
 
 /// Runs the trials under names that no other client uses, and adds the findings that follow.
 pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String], out: &mut Findings) -> Vec<Trial> {
-    let limit = url.round_trip_limit;
-    let builder = builder.record_process(false).unreachable_after(limit);
+    let timeout = url.round_trip_timeout;
+    let builder = builder.record_process(false).unreachable_after(timeout);
     let connect = || builder.clone().connect(url.reveal());
     let (first, second) = match try_join(connect(), connect()).await {
         Ok(keepers) => keepers,
@@ -26,9 +26,9 @@ pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String]
     };
     let mut trials = vec![judge("mutex", mutexes(&first, &second, names).await, out)];
     if trials[0].verdict == Verdict::Works {
-        trials.push(judge("signal", signal(&first, &second, &names[0], limit).await, out));
+        trials.push(judge("signal", signal(&first, &second, &names[0], timeout).await, out));
     }
-    join(first.close_within(limit), second.close_within(limit)).await;
+    join(first.close_within(timeout), second.close_within(timeout)).await;
     trials
 }
 
@@ -48,7 +48,7 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
     let guard = first.mutex(name).try_lock().await?;
     match second.mutex(name).try_lock().await {
         Ok(_) => return Ok(false),
-        Err(error) if error.is_contention() => {}
+        Err(error) if error.is_busy() => {}
         Err(error) => return Err(error),
     }
     guard.extend(DEFAULT_LEASE).await?;
@@ -57,22 +57,22 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
 }
 
 /// Listens like a waiter, but without the timer that would hide a missing signal.
-async fn signal(first: &Keeper, second: &Keeper, name: &str, limit: Duration) -> TrialResult {
+async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) -> TrialResult {
     let guard = first.mutex(name).try_lock().await?;
     let mutex = second.mutex(name);
     let subscription = second.core.engine.subscribe(&mutex.queue.get()?.target, &Topic::CHANGE);
     let channel = subscription.channel();
-    if timeout(limit, channel.becomes_live()).await.is_err() {
+    if time::timeout(timeout, channel.becomes_live()).await.is_err() {
         return Ok((
             Verdict::Slow,
-            format!("the server confirmed no subscription in {limit:?}"),
+            format!("the server confirmed no subscription in {timeout:?}"),
         ));
     }
     // The confirmation counts as a signal too. This request outlasts it.
     guard.extend(DEFAULT_LEASE).await?;
     let seen = channel.count();
     guard.unlock().await?;
-    if timeout(limit, channel.changed(seen)).await.is_err() || !channel.is_live() {
+    if time::timeout(timeout, channel.changed(seen)).await.is_err() || !channel.is_live() {
         return Ok((Verdict::Slow, "the subscription delivered no signal".to_owned()));
     }
     Ok((Verdict::Works, "a release woke a subscriber".to_owned()))

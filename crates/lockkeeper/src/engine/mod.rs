@@ -80,19 +80,19 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     ///
     /// Dropping the future is safe for the connection, but the step may have been sent. The engine records that
     /// in the [`InFlightRequests`] of the step.
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_>;
+    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_>;
 
     /// Returns the next page of names that match a pattern.
     ///
     /// A full scan returns each object that exists throughout it at least once. It may also return other names.
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a>;
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a>;
 
     /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
     ///
     /// Each read has `limit`. In the background it may miss the latest changes of other clients, whose signals follow.
-    fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, 1, move |batch| async move {
-            let answer = self.perform(lane, Inspect(batch[0].clone()).into(), limit).await?;
+            let answer = self.perform(connection_kind, Inspect(batch[0].clone()).into(), timeout).await?;
             let found = answer.of::<Inspect>()?.reply;
             let time_left = found.holders.first().map(|holder| holder.time_left);
             Ok(vec![
@@ -158,17 +158,17 @@ impl dyn Engine {
     /// Performs a step and returns its typed reply.
     pub(crate) async fn ask<S: TypedStep>(
         &self,
-        lane: Lane,
+        connection_kind: ConnectionKind,
         step: S,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        self.perform(lane, step.into(), limit).await?.of::<S>()
+        self.perform(connection_kind, step.into(), timeout).await?.of::<S>()
     }
 }
 
 /// Which connection a step uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum ConnectionKind {
     /// The connection on the caller's runtime. It carries acquire and unlock without a thread switch.
     Foreground,
     /// The connection on the keeper's thread. It carries renewals, clean-up and the dispatcher's requests.

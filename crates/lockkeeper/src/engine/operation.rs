@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{InFlightRequests, Target};
-use crate::base::limits::RETRY_WINDOW;
+use crate::base::timeouts::RETRY_WINDOW;
 use crate::base::owner::Owner;
 
 /// TTL of an operation's stored result in milliseconds. No duplicate request can arrive later than this.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
 use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::limits::ReplyPace;
+use crate::base::timeouts::ReplyPace;
 use crate::base::lock;
 use crate::error::Effect;
 
@@ -123,7 +123,7 @@ impl InFlightRequests {
     }
 
     /// Whether nothing was sent, or every request was refused without effect.
-    pub(crate) fn are_void(&self) -> bool {
+    pub(crate) fn had_no_effect(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
 
@@ -222,22 +222,22 @@ mod tests {
     #[test]
     fn unsent_and_refused_requests_have_no_effect() {
         let requests = InFlightRequests::new();
-        assert!(requests.are_void());
+        assert!(requests.had_no_effect());
         let first = requests.sending_until(Moment::from_nanos(5), 100);
-        assert!(!requests.are_void());
+        assert!(!requests.had_no_effect());
         first.refused(Effect::None);
-        assert!(requests.are_void() && !requests.is_open());
+        assert!(requests.had_no_effect() && !requests.is_open());
         requests.sending_until(Moment::from_nanos(6), 100).answered();
         requests.sending_until(Moment::from_nanos(7), 100).refused(Effect::None);
-        assert!(!requests.are_void());
+        assert!(!requests.had_no_effect());
         let half_done = InFlightRequests::new();
         half_done
             .sending_until(Moment::from_nanos(5), 100)
             .refused(Effect::Possible);
-        assert!(!half_done.are_void());
+        assert!(!half_done.had_no_effect());
         let lost = InFlightRequests::new();
         drop(lost.sending_until(Moment::from_nanos(5), 100));
-        assert!(!lost.are_void());
+        assert!(!lost.had_no_effect());
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub enum Error {
     /// The call reached its time limit while waiting.
     ///
     /// The error describes the last known state. A waiter sends few requests, so it may miss an outage that began in
-    /// its last seconds. The [guide](crate::guide::choosing#time-limits) has the rules.
+    /// its last seconds. The [guide](crate::guide::choosing#timeouts) has the rules.
     #[error("timed out after {:?} waiting for \"{name}\": {}", rounded(*waited), timeout_cause(*was_busy, *is_unset, held_by.as_deref()))]
     #[non_exhaustive]
     TimedOut {
@@ -328,7 +328,7 @@ impl Error {
 
     /// Whether the call only lost to other callers. A timeout that a slow server has caused does not count.
     #[must_use]
-    pub const fn is_contention(&self) -> bool {
+    pub const fn is_busy(&self) -> bool {
         matches!(
             self,
             Self::Busy { .. } | Self::TimedOut { was_busy: true, .. } | Self::AttemptsExhausted { .. }
@@ -364,7 +364,7 @@ impl Error {
             Self::Refused { refusal, .. } => refusal.is_transient(),
             Self::NoQuorum { needed, nodes, .. } => may_find_a_quorum(nodes, *needed),
             Self::Unconfirmed { .. } | Self::TimedOut { .. } => true,
-            _ => self.is_contention() || self.is_unreachable(),
+            _ => self.is_busy() || self.is_unreachable(),
         }
     }
 }

@@ -47,8 +47,8 @@ impl KeeperBuilder {
         Ok((executor, clock))
     }
 
-    pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_limit: Duration) -> Keeper {
-        self.settings.response_limit = response_limit;
+    pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_timeout: Duration) -> Keeper {
+        self.settings.response_timeout = response_timeout;
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
         Keeper::new(core, None)
@@ -79,10 +79,10 @@ mod tests {
     #[test(wire)]
     async fn the_url_overrides_the_default() {
         let server = RedisServer::start();
-        let url = format!("{}?response-limit=1900ms&client-name=from%20url", server.url());
-        for (url, limit) in [(&server.url(), ms(2_000)), (&url, ms(1_900))] {
+        let url = format!("{}?response-timeout=1900ms&client-name=from%20url", server.url());
+        for (url, timeout) in [(&server.url(), ms(2_000)), (&url, ms(1_900))] {
             let keeper = Keeper::connect(url).await.unwrap();
-            assert_eq!(keeper.core.settings.response_limit, limit, "{url}");
+            assert_eq!(keeper.core.settings.response_timeout, timeout, "{url}");
         }
         let keeper = Keeper::connect(&url).await.unwrap();
         let names: Vec<_> = server
@@ -98,9 +98,9 @@ mod tests {
     #[test(stores)]
     async fn a_cluster_takes_its_limits_from_its_url() {
         let cluster = RedisCluster::start(1, false).await;
-        let keeper = Keeper::connect(&format!("{}?response-limit=1900ms", cluster.url()))
+        let keeper = Keeper::connect(&format!("{}?response-timeout=1900ms", cluster.url()))
             .await
             .unwrap();
-        assert_eq!(keeper.core.settings.response_limit, ms(1_900));
+        assert_eq!(keeper.core.settings.response_timeout, ms(1_900));
     }
 }

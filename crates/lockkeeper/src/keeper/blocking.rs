@@ -20,8 +20,8 @@ impl Keeper {
     /// # Errors
     /// [`Error::Invalid`] on a thread that runs async tasks.
     #[inline]
-    pub fn blocking_close(&self, limit: Duration) -> Result<CloseReport, Error> {
-        block_on(&self.core, self.close_within(limit))
+    pub fn blocking_close(&self, timeout: Duration) -> Result<CloseReport, Error> {
+        block_on(&self.core, self.close_within(timeout))
     }
 
     /// Blocks the calling thread until `future` completes, so that synchronous code can use every object.

@@ -42,8 +42,8 @@ impl KeeperBuilder {
     /// It applies to calls that have no [wait limit](crate::Mutex::max_wait) of their own. A silence counts from the
     /// server's last reply to any call of this keeper, so a call outlasts a server that is only busy. A wait at a
     /// latch or a barrier also fails if twelve of its requests in a row time out while others are answered.
-    pub const fn unreachable_after(mut self, limit: Duration) -> Self {
-        self.settings.unreachable_after = limit;
+    pub const fn unreachable_after(mut self, timeout: Duration) -> Self {
+        self.settings.unreachable_after = timeout;
         self
     }
 
@@ -118,8 +118,8 @@ impl KeeperBuilder {
     /// [guide](crate::guide::cancellation#process-exit) says which thread waits.
     ///
     /// A dropped [`Candidacy`](crate::Candidacy) first gives its work time to stop, so its margin is added to the limit.
-    pub fn flush_limit(mut self, limit: Duration) -> Self {
-        self.settings.flush_limit = limit.min(Duration::from_secs(60 * 60));
+    pub fn flush_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.flush_timeout = timeout.min(Duration::from_secs(60 * 60));
         self
     }
 
@@ -168,7 +168,7 @@ impl KeeperBuilder {
     /// [blocking API](crate::KeeperBuilder::blocking_connect). If it blocks, it delays only new connections.
     ///
     /// An attempt fails if the function returns an error, panics, or exceeds the
-    /// [`connect-limit`](crate::guide::choosing#connecting), which cancels it. The keeper treats that like an
+    /// [`connect-timeout`](crate::guide::choosing#connecting), which cancels it. The keeper treats that like an
     /// [unreachable](crate::Error::is_unreachable) server. It never logs the credentials. It does report the
     /// function's error, so keep secrets out of that.
     ///

@@ -87,20 +87,20 @@ impl Keeper {
     /// assert!(!report.timed_out);
     /// # });
     /// ```
-    pub async fn close_within(&self, limit: Duration) -> CloseReport {
-        self.shut_down(limit).await
+    pub async fn close_within(&self, timeout: Duration) -> CloseReport {
+        self.shut_down(timeout).await
     }
 
     #[inline]
-    fn shut_down(&self, limit: Duration) -> BoxFuture<'_, CloseReport> {
+    fn shut_down(&self, timeout: Duration) -> BoxFuture<'_, CloseReport> {
         Box::pin(async move {
             let core = &self.core;
-            let deadline = core.clock_now().plus(limit);
+            let deadline = core.clock_now().plus(timeout);
             core.mark_closed();
             // If the lock of a finished job were released before its mark is written, a waiter would run it again.
             // Half of the time is kept for the releases.
             let if_cancelled = OnDrop::new(|| drop(ClosingQueue::close_all(core)));
-            let half_time = core.clock_now().plus(limit / 2);
+            let half_time = core.clock_now().plus(timeout / 2);
             core.timeout_at(half_time, core.recordings.settled()).await;
             if_cancelled.disarm();
             let mut closing = ClosingQueue::close_all(core);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use super::{Keeper, KeeperBuilder};
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::error::Error;
 use crate::service::Core;
 

@@ -28,7 +28,7 @@ impl KeeperBuilder {
     /// Connects with the address, certificates and credentials of an existing `redis::Client`.
     ///
     /// `parameters` is empty, or has [parameters](crate::guide::choosing#connecting) as in a URL:
-    /// `replicas=1&response-limit=500ms`. This needs the cargo feature `redis-1`, and version 1 of the `redis` crate.
+    /// `replicas=1&response-timeout=500ms`. This needs the cargo feature `redis-1`, and version 1 of the `redis` crate.
     ///
     /// # Errors
     /// The errors of [`Keeper::connect`].
@@ -85,8 +85,8 @@ impl KeeperBuilder {
         let (executor, clock) = self.start()?;
         let mut deployment = self.redis_deployment(deployment)?;
         self.settings.prefix = deployment.prefix();
-        let limits = deployment.nodes().iter().map(|node| node.options.response_limit);
-        let (response_limit, runtime) = (limits.max().unwrap_or_default(), executor.handle().clone());
+        let limits = deployment.nodes().iter().map(|node| node.options.response_timeout);
+        let (response_timeout, runtime) = (limits.max().unwrap_or_default(), executor.handle().clone());
         let servers: Vec<_> = deployment.nodes().iter().map(|node| node.server()).collect();
         self.settings.servers = servers.join(",");
         let mut optimistic = None;
@@ -101,7 +101,7 @@ impl KeeperBuilder {
         };
         Ok(Keeper {
             optimistic,
-            ..self.assemble(engine, executor, response_limit)
+            ..self.assemble(engine, executor, response_timeout)
         })
     }
 }

@@ -160,8 +160,8 @@ impl Scan {
         Box::pin(async move {
             let core = &self.keeper.core;
             core.check_open()?;
-            let limit = core.settings.response_limit;
-            let page = core.engine.list(cursor, &self.pattern, limit).await;
+            let timeout = core.settings.response_timeout;
+            let page = core.engine.list(cursor, &self.pattern, timeout).await;
             let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
             self.cursor = next;
             for name in names {

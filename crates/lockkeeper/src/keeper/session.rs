@@ -61,7 +61,7 @@ impl KeeperBuilder {
             clock,
             executor.handle().clone(),
         );
-        let keeper = self.assemble(Arc::clone(&engine) as _, executor, config.options.response_limit);
+        let keeper = self.assemble(Arc::clone(&engine) as _, executor, config.options.response_timeout);
         Ok((keeper, engine, ensemble))
     }
 }

@@ -18,13 +18,13 @@ impl KeeperBuilder {
         address: &str,
         runtime: &Handle,
         clock: Arc<dyn Clock>,
-        response_limit: Duration,
+        response_timeout: Duration,
         engine: impl FnOnce(Arc<dyn Clock>, ProcessId, Handle) -> Arc<dyn Engine>,
     ) -> Keeper {
         self.process = ProcessId::random();
         self.settings.servers = address.to_owned();
         let engine = engine(self.clock.take().unwrap_or(clock), self.process, runtime.clone());
-        self.assemble(engine, Executor::shared(runtime.clone()), response_limit)
+        self.assemble(engine, Executor::shared(runtime.clone()), response_timeout)
     }
 
     /// What [`record_process`](Self::record_process) has set.

@@ -29,7 +29,7 @@ use crate::error::Error;
 pub struct StoreUrl {
     text: String,
     /// How long a keeper waits for a new connection and one reply.
-    pub(crate) round_trip_limit: Duration,
+    pub(crate) round_trip_timeout: Duration,
 }
 
 impl StoreUrl {
@@ -53,7 +53,7 @@ impl StoreUrl {
         }?;
         Ok(Self {
             text: url.trim().trim_end_matches('#').to_owned(),
-            round_trip_limit: options.round_trip_limit(),
+            round_trip_timeout: options.round_trip_timeout(),
         })
     }
 

@@ -12,7 +12,7 @@ use crate::base::random::HashSet;
 use crate::engine::{Layout, mutex_in};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
-use crate::service::attempt::Budget;
+use crate::service::attempt::WaitTimeout;
 use crate::service::sets::acquire_any;
 use crate::service::wait_queue::WaitQueue;
 
@@ -121,7 +121,7 @@ impl AnyMutex {
     /// # Cancelling
     /// The caller stops waiting. A late grant is released in the background.
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
-        self.acquire(Budget::of_wait(self.options.wait)).await
+        self.acquire(WaitTimeout::of_wait(self.options.wait)).await
     }
 
     /// Acquires one of the mutexes that is free now.
@@ -134,14 +134,14 @@ impl AnyMutex {
     /// # Cancelling
     /// A late grant is released in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
-        self.acquire(Budget::Try).await
+        self.acquire(WaitTimeout::Try).await
     }
 
     #[inline]
-    fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MutexGuard, Error>> {
+    fn acquire(&self, wait_timeout: WaitTimeout) -> BoxFuture<'_, Result<MutexGuard, Error>> {
         Box::pin(async move {
             let queues = self.queues.clone()?;
-            let request = self.options.request(budget)?;
+            let request = self.options.request(wait_timeout)?;
             acquire_any(&queues, &request).await.map(MutexGuard)
         })
     }

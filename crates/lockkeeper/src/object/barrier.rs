@@ -64,7 +64,7 @@ pub struct Barrier {
     queue: QueueRef,
     parties: u32,
     lease: Duration,
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 /// A completed round of a [`Barrier`].
@@ -95,7 +95,7 @@ impl Keeper {
             queue: QueueRef(name.map(|name| self.core.queue(&BARRIER, name))),
             parties,
             lease: Lease::default().duration(),
-            limit: None,
+            timeout: None,
         }
     }
 }
@@ -123,8 +123,8 @@ impl Barrier {
     /// By default there is no limit. Zero means one attempt, which succeeds only for the last participant.
     ///
     /// A participant that times out breaks the barrier.
-    pub const fn max_wait(mut self, limit: Duration) -> Self {
-        self.limit = Some(limit);
+    pub const fn max_wait(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -152,7 +152,7 @@ impl Barrier {
     #[inline]
     fn wait_without_action(&self) -> BoxFuture<'_, Result<BarrierRound, Error>> {
         Box::pin(async move {
-            let seat = match self.arrive(false)?.wait(self.limit).await? {
+            let seat = match self.arrive(false)?.wait(self.timeout).await? {
                 BarrierEvent::Opened(seat) | BarrierEvent::Acting(seat) => seat,
             };
             Ok(self.round(seat))
@@ -186,7 +186,7 @@ impl Barrier {
         action: impl AsyncFnOnce() -> Result<(), E>,
     ) -> Result<BarrierRound, E> {
         let mut participant = self.arrive(true)?;
-        let seat = match participant.wait(self.limit).await? {
+        let seat = match participant.wait(self.timeout).await? {
             BarrierEvent::Opened(seat) => seat,
             BarrierEvent::Acting(_) => {
                 tokio::select! {
@@ -254,8 +254,8 @@ impl Barrier {
         let lease = Lease::renewed(self.lease).terms(None)?;
         queue.core.check(&queue.target)?;
         queue.core.now();
-        let has_limit = self.limit.is_some();
-        Ok(BarrierParticipant::arrive(queue, self.parties, lease, acts, has_limit))
+        let has_timeout = self.timeout.is_some();
+        Ok(BarrierParticipant::arrive(queue, self.parties, lease, acts, has_timeout))
     }
 
     fn round(&self, seat: BarrierSeat) -> BarrierRound {

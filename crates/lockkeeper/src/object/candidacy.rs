@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, oneshot};
 
 use super::hold_handle::HoldHandle;
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::base::lock;
 use crate::base::token::Token;
 use crate::error::{Error, LossReason};
@@ -137,7 +137,7 @@ impl Candidacy {
     /// Waits until a campaign fails, and returns the error. The candidacy goes on.
     ///
     /// An error that is not [retryable](Error::is_retryable), such as a missing permission, repeats until its cause is
-    /// mended. If the candidacy has ended, the result is the error of [`changed`](Self::changed).
+    /// repaired. If the candidacy has ended, the result is the error of [`changed`](Self::changed).
     ///
     /// # Cancelling
     /// Nothing is missed. The latest error is kept until one clone takes it, or until a term begins.
@@ -266,8 +266,8 @@ impl Campaign {
                 Some(_) => drop(guard),
             }
         }
-        let limit = core.clock_now().plus(core.settings.response_limit);
-        let withdrawn = core.timeout_at(limit, self.queue.withdrawn()).await;
+        let timeout = core.clock_now().plus(core.settings.response_timeout);
+        let withdrawn = core.timeout_at(timeout, self.queue.withdrawn()).await;
         withdrawn
             .ok_or_else(|| Error::outcome_unknown(format!("the withdrawal from \"{name}\" was not confirmed in time")))
     }

@@ -11,13 +11,13 @@ use super::mutex::MutexGuard;
 use super::options::{Options, QueueRef, hold_options};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
-use crate::base::limits::Patience;
+use crate::base::timeouts::RetryDeadline;
 use crate::base::process::Process;
 use crate::base::token::Token;
-use crate::engine::{Busy, ELECTION, Inspect, Lane, StepError};
+use crate::engine::{Busy, ELECTION, Inspect, ConnectionKind, StepError};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
-use crate::service::attempt::{Budget, Request};
+use crate::service::attempt::{WaitTimeout, Request};
 use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;
 
@@ -117,7 +117,7 @@ impl Election {
     /// [`Error::Closed`]. The candidacy retries after all errors of the server.
     #[inline]
     pub fn stand(&self) -> Result<Candidacy, Error> {
-        let request = self.options.request(Budget::of_wait(None))?;
+        let request = self.options.request(WaitTimeout::of_wait(None))?;
         let queue = self.checked_queue()?;
         queue.core.check(&queue.target)?;
         let lease = request.spec.terms.lease.duration();
@@ -222,11 +222,11 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let (core, target) = (&queue.core, &queue.target);
         core.check_open()?;
         let now = core.clock_now();
-        let patience = Patience::until(now.plus(core.settings.unreachable_after), now);
+        let retry_deadline = RetryDeadline::until(now.plus(core.settings.unreachable_after), now);
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
             biased;
-            answer = core.ask_until(Lane::Foreground, &target.name, patience, StepError::is_transient, inspect) => answer,
+            answer = core.ask_until(ConnectionKind::Foreground, &target.name, retry_deadline, StepError::is_transient, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;

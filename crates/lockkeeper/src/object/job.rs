@@ -212,7 +212,7 @@ impl Job {
             let mut request = self.options.waiting()?;
             let call = JobCall::begin(self.queue.get()?, self.period, self.due)?;
             if self.is_at_most_once {
-                call.limit_to_mark_ttl(&mut request.budget);
+                call.limit_to_mark_ttl(&mut request.wait_timeout);
             }
             let Some(guard) = call.acquire(&request).await? else {
                 return Ok(None);

@@ -48,7 +48,7 @@ use crate::service::watch::{SignalCounts, Watch};
 #[must_use = "a handle does nothing until it is used"]
 pub struct CountDownLatch {
     queue: QueueRef,
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 /// How the wait for a latch ended.
@@ -81,15 +81,15 @@ impl Keeper {
     pub fn latch(&self, name: impl AsRef<str>) -> CountDownLatch {
         CountDownLatch {
             queue: QueueRef::new(self, &LATCH, name.as_ref()),
-            limit: None,
+            timeout: None,
         }
     }
 }
 
 impl CountDownLatch {
     /// Sets the time limit of [`wait`](Self::wait). By default there is none. Zero checks the latch once.
-    pub const fn max_wait(mut self, limit: Duration) -> Self {
-        self.limit = Some(limit);
+    pub const fn max_wait(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -168,15 +168,15 @@ impl CountDownLatch {
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn wait(&self) -> Result<LatchEnd, Error> {
-        self.wait_within(self.limit).await
+        self.wait_within(self.timeout).await
     }
 
     #[inline]
-    fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
+    fn wait_within(&self, timeout: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
         Box::pin(async move {
             let WaitQueue { core, target, .. } = &**self.queue.get()?;
-            let mut watch = Watch::new(core, target, limit);
-            if target.is_in_session() && limit != Some(Duration::ZERO) {
+            let mut watch = Watch::new(core, target, timeout);
+            if target.is_in_session() && timeout != Some(Duration::ZERO) {
                 // These servers keep how the latch ended only for processes that are subscribed.
                 core.check(target)?;
                 watch.subscribe_first();
@@ -211,8 +211,8 @@ impl CountDownLatch {
     /// The last message may still be in flight. Only 0 (opened) is unambiguous. 1 means either a removal, or the
     /// original setting of the count delivered late.
     async fn end_from_messages(&self, watch: &Watch, closed: SignalCounts) -> Result<LatchEnd, Error> {
-        let limit = self.queue.get()?.core.settings.recheck_unsubscribed;
-        if watch.receives_zero(closed, limit).await? {
+        let timeout = self.queue.get()?.core.settings.recheck_unsubscribed;
+        if watch.receives_zero(closed, timeout).await? {
             return Ok(LatchEnd::Open);
         }
         Ok(match watch.message_since(closed) {

@@ -16,7 +16,7 @@ use crate::base::token::Token;
 use crate::engine::Layout;
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
-use crate::service::attempt::Budget;
+use crate::service::attempt::WaitTimeout;
 use crate::service::hold::Unlocked;
 use crate::service::sets::{SetMember, acquire_all};
 use crate::service::wait_queue::GuardInner;
@@ -140,7 +140,7 @@ impl MultiLock {
     ///
     /// let keeper = Keeper::embedded();
     /// let both = keeper.multi_mutex(["lock:a", "lock:b"]).layout(Layout::Plain).lock().await?;
-    /// assert!(keeper.mutex("lock:b").layout(Layout::Plain).try_lock().await.unwrap_err().is_contention());
+    /// assert!(keeper.mutex("lock:b").layout(Layout::Plain).try_lock().await.unwrap_err().is_busy());
     /// # drop(both); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub const fn layout(mut self, layout: Layout) -> Self {
@@ -166,7 +166,7 @@ impl MultiLock {
     /// PostgreSQL standby that had not received a grant can grant the lock again.
     pub async fn lock(&self) -> Result<MultiLockGuard, Error> {
         let shortest = self.members.iter().filter_map(|(_, own)| own.wait).min();
-        self.acquire(Budget::of_wait(self.options.wait.or(shortest))).await
+        self.acquire(WaitTimeout::of_wait(self.options.wait.or(shortest))).await
     }
 
     /// Makes one attempt to acquire all members, without waiting for their holders.
@@ -181,25 +181,25 @@ impl MultiLock {
     /// # Cancelling
     /// The members that the caller has, and a late grant, are released in the background.
     pub async fn try_lock(&self) -> Result<MultiLockGuard, Error> {
-        self.acquire(Budget::Try).await
+        self.acquire(WaitTimeout::Try).await
     }
 
     #[inline]
-    fn acquire(&self, budget: Budget) -> BoxFuture<'_, Result<MultiLockGuard, Error>> {
+    fn acquire(&self, wait_timeout: WaitTimeout) -> BoxFuture<'_, Result<MultiLockGuard, Error>> {
         Box::pin(async move {
-            let guards = acquire_all(&self.checked(budget)?, budget).await?;
+            let guards = acquire_all(&self.checked(wait_timeout)?, wait_timeout).await?;
             Ok(MultiLockGuard(guards))
         })
     }
 
-    fn checked(&self, budget: Budget) -> Result<Vec<SetMember>, Error> {
+    fn checked(&self, wait_timeout: WaitTimeout) -> Result<Vec<SetMember>, Error> {
         let (mut members, mut names) = (Vec::new(), HashSet::default());
         for (queue, own) in &self.members {
             let queue = self.layout.into_iter().fold(queue.clone(), QueueRef::in_layout).0?;
             if !names.insert((Arc::as_ptr(&queue.core), queue.target.name.clone())) {
                 return Err(repeated(&queue.target.name));
             }
-            let request = own.replaced_by(&self.options).request(budget)?;
+            let request = own.replaced_by(&self.options).request(wait_timeout)?;
             members.push(SetMember { queue, request });
         }
         check_count(names.len()).map(|()| members)

@@ -11,7 +11,7 @@ use crate::base::lease::Lease;
 use crate::engine::{Action, Layout, ObjectSpec, Outcome, mutex_in};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
-use crate::service::attempt::{Budget, HoldSpec, Request};
+use crate::service::attempt::{WaitTimeout, HoldSpec, Request};
 use crate::service::operation::operate;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::Polling;
@@ -33,12 +33,12 @@ pub(crate) struct Options {
 impl Options {
     /// The request of a waiting call.
     pub(crate) fn waiting(&self) -> Result<Request, Error> {
-        self.request(Budget::of_wait(self.wait))
+        self.request(WaitTimeout::of_wait(self.wait))
     }
 
     /// The request of a call that does not wait.
     pub(crate) fn trying(&self) -> Result<Request, Error> {
-        self.request(Budget::Try)
+        self.request(WaitTimeout::Try)
     }
 
     /// The options of a member of a multi lock, whose own options are `set`.
@@ -52,7 +52,7 @@ impl Options {
         }
     }
 
-    pub(super) fn request(&self, budget: Budget) -> Result<Request, Error> {
+    pub(super) fn request(&self, wait_timeout: WaitTimeout) -> Result<Request, Error> {
         Ok(Request {
             spec: HoldSpec {
                 terms: self.lease.unwrap_or_default().terms(self.margin)?,
@@ -62,8 +62,8 @@ impl Options {
                 total_permits: self.total_permits,
             },
             polling: self.polling,
-            budget,
-            will_wait: budget != Budget::Try,
+            wait_timeout,
+            will_wait: wait_timeout != WaitTimeout::Try,
         })
     }
 }

@@ -125,8 +125,8 @@ async fn until_lost<F: Future>(
 /// A silent server must not withhold the result for a whole lease. The release continues in the background.
 async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
     let core = Arc::clone(part.core());
-    let limit = core.clock_now().plus(core.settings.response_limit);
-    core.timeout_at(limit, part.unlock()).await?.err()
+    let timeout = core.clock_now().plus(core.settings.response_timeout);
+    core.timeout_at(timeout, part.unlock()).await?.err()
 }
 
 /// Releases all parts. Fails if the hold was `lost` during the work, or if its release finds it gone.

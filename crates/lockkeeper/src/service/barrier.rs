@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{SetOnce, watch};
 
 use super::Core;
-use super::attempt::Budget;
+use super::attempt::WaitTimeout;
 use super::flush::Unflushed;
 use super::operation::operate_until;
 use super::retry::FailureStreak;
@@ -15,8 +15,8 @@ use super::wait_queue::WaitQueue;
 use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
-use crate::base::limits::{NO_REPLY_AFTER, Patience};
-use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError};
+use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
+use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, ConnectionKind, Operation, ParticipantState, StepError};
 use crate::error::{Error, InvalidInput};
 
 /// A caller's handle on its participation in one round. Dropping it leaves the barrier.
@@ -48,9 +48,9 @@ pub(crate) enum BarrierEvent {
 impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
-    /// If the caller `has_limit`, an unreachable server is retried while the caller waits and a retry is safe.
+    /// If the caller `has_timeout`, an unreachable server is retried while the caller waits and a retry is safe.
     #[inline]
-    pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_limit: bool) -> Self {
+    pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_timeout: bool) -> Self {
         let WaitQueue { core, target, .. } = queue;
         let arrive = BarrierAction::Arrive {
             parties: parties.into(),
@@ -62,7 +62,7 @@ impl BarrierParticipant {
             arrival: Operation::new(target, Action::Barrier(arrive), &core.owners.next()),
             parties,
             lease,
-            has_limit,
+            has_timeout,
             should_open: SetOnce::new(),
             should_leave: SetOnce::new(),
         });
@@ -83,15 +83,15 @@ impl BarrierParticipant {
     /// Waits until the participant must act or its round ends.
     ///
     /// `limit` counts from the arrival. A limit of zero waits only for the reply to the arrival.
-    pub(crate) async fn wait(&mut self, limit: Option<Duration>) -> Result<BarrierEvent, Error> {
+    pub(crate) async fn wait(&mut self, timeout: Option<Duration>) -> Result<BarrierEvent, Error> {
         use RoundProgress::{Acting, Arriving, Ended, Left};
         let heartbeat = Arc::clone(&self.heartbeat);
         let (core, target) = (&heartbeat.core, &heartbeat.arrival.target);
-        if limit == Some(Duration::ZERO) {
-            let end = self.started.plus(core.settings.response_limit);
+        if timeout == Some(Duration::ZERO) {
+            let end = self.started.plus(core.settings.response_timeout);
             core.timeout_at(end, self.reaches(|now| !matches!(now, Arriving))).await;
         }
-        let end = limit.map_or(Moment::MAX, |limit| self.started.plus(limit));
+        let end = timeout.map_or(Moment::MAX, |timeout| self.started.plus(timeout));
         let decided = self.reaches(|now| matches!(now, Acting(_) | Ended(_)));
         match core.timeout_at(end, decided).await {
             Some(Acting(seat)) => return Ok(BarrierEvent::Acting(seat)),
@@ -150,7 +150,7 @@ struct BarrierHeartbeat {
     arrival: Operation,
     parties: u32,
     lease: Terms,
-    has_limit: bool,
+    has_timeout: bool,
     should_open: SetOnce<()>,
     /// Its value delays the exit of the process until the participant and its task are gone.
     should_leave: SetOnce<Option<Unflushed>>,
@@ -229,13 +229,13 @@ impl BarrierHeartbeat {
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
         // A caller with a time limit leaves by itself.
-        let budget = if self.has_limit {
-            Budget::Within(Duration::MAX)
+        let wait_timeout = if self.has_timeout {
+            WaitTimeout::Within(Duration::MAX)
         } else {
-            Budget::Unlimited
+            WaitTimeout::Unlimited
         };
-        let patience = core.settings.patience(budget, core.clock_now());
-        let answer = operate_until(core, Lane::Background, operation.clone(), patience).await;
+        let retry_deadline = core.settings.retry_deadline(wait_timeout, core.clock_now());
+        let answer = operate_until(core, ConnectionKind::Background, operation.clone(), retry_deadline).await;
         let answer = answer.map_err(|failures| failures.error_at(core.clock_now()))?;
         Ok(answer.reply.participant_state())
     }
@@ -251,10 +251,10 @@ impl BarrierHeartbeat {
             Action::Barrier(BarrierAction::Leave { lease }),
             &self.arrival.idempotency_key,
         );
-        let patience = Patience::until(core.latest_expiry(lease), core.clock_now());
+        let retry_deadline = RetryDeadline::until(core.latest_expiry(lease), core.clock_now());
         let server = core.server_of(&target.name);
         let _slot = server.slot(RequestClass::Release).await;
-        match operate_until(core, Lane::Background, leave.clone(), patience).await {
+        match operate_until(core, ConnectionKind::Background, leave.clone(), retry_deadline).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
                 // After an unanswered request, this participant may have broken the round itself.

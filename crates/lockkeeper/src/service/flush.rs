@@ -38,7 +38,7 @@ impl Drop for FlushAtThreadEnd {
 #[derive(Debug)]
 pub(crate) struct Flush {
     /// How long after its start a release is waited for.
-    limit: Duration,
+    timeout: Duration,
     fork: forkguard::Guard,
     state: Mutex<FlushState>,
     changed: Condvar,
@@ -55,9 +55,9 @@ struct FlushState {
 }
 
 impl Flush {
-    pub(super) fn new(limit: Duration) -> Arc<Self> {
+    pub(super) fn new(timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
-            limit,
+            timeout,
             fork: forkguard::new(),
             state: Mutex::default(),
             changed: Condvar::new(),
@@ -76,13 +76,13 @@ impl Flush {
 
     /// Like [`begin`](Self::begin), for a release that starts after up to `delay`.
     pub(crate) fn begin_within(self: &Arc<Self>, delay: Duration) -> Option<Unflushed> {
-        if self.limit.is_zero() || self.is_inherited() {
+        if self.timeout.is_zero() || self.is_inherited() {
             return None;
         }
         let mut state = lock(&self.state);
         state.last_serial += 1;
         let serial = state.last_serial;
-        state.pending.insert(serial, Instant::now() + delay + self.limit);
+        state.pending.insert(serial, Instant::now() + delay + self.timeout);
         drop(state);
         self.wait_at_thread_end(serial);
         Some(Unflushed(Arc::clone(self), serial))

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::limits::{RETRY_WINDOW, ReplyPace};
+use crate::base::timeouts::{RETRY_WINDOW, ReplyPace};
 use crate::base::owner::Owner;
 use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
@@ -266,8 +266,8 @@ impl Hold {
     }
 
     /// The time limit for the next request of this hold.
-    pub(super) fn request_limit(&self, response_limit: Duration) -> Duration {
-        self.pace().limit(response_limit, self.spec().terms.lease.duration())
+    pub(super) fn request_timeout(&self, response_timeout: Duration) -> Duration {
+        self.pace().timeout(response_timeout, self.spec().terms.lease.duration())
     }
 
     /// Builds the step that renews this hold for `lease_ms`, and records that lease as requested.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::{Inspect, Lane, Target};
+use crate::engine::{Inspect, ConnectionKind, Target};
 
 /// Shorter waits get no lookup. They are typical of retry loops, and leave little time for a reply.
 const MIN_WAIT: Duration = Duration::from_millis(100);
@@ -33,8 +33,8 @@ pub(super) struct HolderLookup {
 /// When a wait looks up the holder. Returns `deadline` if it does not.
 pub(super) fn lookup_time(started: Moment, deadline: Moment) -> Moment {
     match deadline.since(started) {
-        limit if limit < MIN_WAIT => deadline,
-        limit => started.plus(limit.saturating_sub((limit / 4).min(MAX_LEAD))),
+        timeout if timeout < MIN_WAIT => deadline,
+        timeout => started.plus(timeout.saturating_sub((timeout / 4).min(MAX_LEAD))),
     }
 }
 
@@ -57,8 +57,8 @@ impl Core {
         drop(lookups);
         let (core, step) = (Arc::clone(self), Inspect(name.clone()));
         self.executor.spawn(async move {
-            let limit = core.settings.response_limit;
-            if let Ok(mut answer) = core.engine.ask(Lane::Background, step, limit).await {
+            let timeout = core.settings.response_timeout;
+            if let Ok(mut answer) = core.engine.ask(ConnectionKind::Background, step, timeout).await {
                 core.describe(answer.reply.named_holders()).await;
                 let _ = held_by.set(answer.reply.held_by());
             }

@@ -13,14 +13,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::BoxFuture;
 
 use super::Core;
-use super::attempt::{Budget, Request};
+use super::attempt::{WaitTimeout, Request};
 use super::holder_lookup::lookup_time;
 use super::operation::operate_in_turn;
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::base::limits::{MIN_POLL_PAUSE, Patience};
-use crate::engine::{Action, Cause, JOB, Lane, MARK_LIMIT, Operation, StepError, Target};
+use crate::base::timeouts::{MIN_POLL_PAUSE, RetryDeadline};
+use crate::engine::{Action, Cause, JOB, ConnectionKind, MARK_LIMIT, Operation, StepError, Target};
 use crate::error::{Error, InvalidInput, Refusal};
 
 const MIN_PERIOD: Duration = Duration::from_secs(1);
@@ -82,8 +82,8 @@ impl JobCall {
     }
 
     /// Shortens a wait, so that no mark can be written and expire unseen during it. A tenth allows for clock drift.
-    pub(crate) fn limit_to_mark_ttl(&self, budget: &mut Budget) {
-        if let Budget::Within(wait) = budget {
+    pub(crate) fn limit_to_mark_ttl(&self, wait_timeout: &mut WaitTimeout) {
+        if let WaitTimeout::Within(wait) = wait_timeout {
             *wait = (self.mark_ttl() * 9 / 10).min(*wait);
         }
     }
@@ -92,22 +92,22 @@ impl JobCall {
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
         // Each request gets the usual time for a silent server, but all of them share the caller's timeout.
-        let deadline = core.settings.patience(request.budget, core.now()).deadline;
-        let patience = || core.settings.patience(request.budget, core.now()).at_most(deadline);
+        let deadline = core.settings.retry_deadline(request.wait_timeout, core.now()).deadline;
+        let retry_deadline = || core.settings.retry_deadline(request.wait_timeout, core.now()).at_most(deadline);
         // Without this read, a late caller would wait for the lock, perhaps behind the run of the next period.
-        if self.is_recorded(false, patience()).await? {
+        if self.is_recorded(false, retry_deadline()).await? {
             return Ok(None);
         }
         let locked = tokio::select! {
             biased;
-            locked = self.queue.acquire_with(request, patience()) => locked,
-            busy = self.stays_busy(), if request.budget == Budget::Unlimited => Err(busy),
+            locked = self.queue.acquire_with(request, retry_deadline()) => locked,
+            busy = self.stays_busy(), if request.wait_timeout == WaitTimeout::Unlimited => Err(busy),
         };
         match locked {
-            Ok(guard) => Ok((!self.is_recorded(true, patience()).await?).then_some(guard)),
+            Ok(guard) => Ok((!self.is_recorded(true, retry_deadline()).await?).then_some(guard)),
             // The run may have succeeded meanwhile, while other callers have kept the lock busy.
-            Err(busy) if busy.is_contention() && deadline == Moment::MAX => {
-                let is_recorded = self.is_recorded(false, patience()).await;
+            Err(busy) if busy.is_busy() && deadline == Moment::MAX => {
+                let is_recorded = self.is_recorded(false, retry_deadline()).await;
                 if is_recorded == Ok(true) { Ok(None) } else { Err(busy) }
             }
             Err(error) => Err(error),
@@ -123,9 +123,9 @@ impl JobCall {
         core.sleep_until(deadline).await;
         loop {
             let error = self.queue.deadline_error(started);
-            if error.is_contention() {
+            if error.is_busy() {
                 let waited = core.now().since(started);
-                self.queue.record(Budget::Within(self.period), waited, Err(&error));
+                self.queue.record(WaitTimeout::Within(self.period), waited, Err(&error));
                 return error;
             }
             core.sleep_until(core.now().plus(MIN_POLL_PAUSE)).await;
@@ -133,14 +133,14 @@ impl JobCall {
     }
 
     /// Reads whether the mark has reached the call's period.
-    async fn is_recorded(&self, holds_lock: bool, patience: Patience) -> Result<bool, Error> {
+    async fn is_recorded(&self, holds_lock: bool, retry_deadline: RetryDeadline) -> Result<bool, Error> {
         const DOING: &str = "reading the mark of";
         let core = self.core();
         let read = Operation::new(&self.mark, Action::ReadMark { holds_lock }, &core.owners.next());
-        match operate_in_turn(core, read, patience).await {
+        match operate_in_turn(core, read, retry_deadline).await {
             Ok(answer) => Ok(answer.reply.number() >= self.start),
-            Err(failures) if core.now() >= patience.deadline => {
-                Err(core.deadline_error(&self.mark, DOING, patience.since, Some(failures), false))
+            Err(failures) if core.now() >= retry_deadline.deadline => {
+                Err(core.deadline_error(&self.mark, DOING, retry_deadline.since, Some(failures), false))
             }
             Err(failures) => Err(failures.error_at(core.now()).into_error(DOING, &self.mark)),
         }
@@ -156,8 +156,8 @@ impl JobCall {
             ttl_ms: whole_milliseconds(self.mark_ttl()),
         };
         let write = Operation::new(&self.mark, action, &core.owners.next());
-        let patience = Patience::until(now.plus(hold.spec().terms.lease.duration()).max(hold.deadline()), now);
-        let written = core.ask_until(Lane::Background, &self.mark.name, patience, may_pass, || write.clone());
+        let retry_deadline = RetryDeadline::until(now.plus(hold.spec().terms.lease.duration()).max(hold.deadline()), now);
+        let written = core.ask_until(ConnectionKind::Background, &self.mark.name, retry_deadline, may_pass, || write.clone());
         match written.await {
             Ok(_) => Ok(()),
             Err(failures) => Err(failures

@@ -32,7 +32,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
 
-use self::attempt::Budget;
+use self::attempt::WaitTimeout;
 use self::executor::Executor;
 use self::flush::Flush;
 use self::holder_lookup::HolderLookup;
@@ -45,7 +45,7 @@ use self::sets::Searches;
 use self::traffic::TrafficTable;
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment, unix_time};
-use crate::base::limits::{Patience, RESPONSE_LIMIT, UNREACHABLE_AFTER, limit_after};
+use crate::base::timeouts::{RetryDeadline, RESPONSE_TIMEOUT, UNREACHABLE_AFTER, timeout_after};
 use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
@@ -135,11 +135,11 @@ pub(crate) struct Settings {
     /// The layout of mutexes and jobs whose handles set none.
     pub(crate) layout: Layout,
     /// How long one request may take before its outcome counts as unknown. After a slow one, the next gets longer.
-    pub(crate) response_limit: Duration,
+    pub(crate) response_timeout: Duration,
     /// How long a call without its own time limit retries an unreachable server.
     pub(crate) unreachable_after: Duration,
     /// How long a background release may delay the exit of the process.
-    pub(crate) flush_limit: Duration,
+    pub(crate) flush_timeout: Duration,
     pub(crate) handoff: HandoffBudget,
     /// How long a guard is reserved for a caller whose future is not polled.
     pub(crate) pickup_timeout: Duration,
@@ -161,11 +161,11 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// The patience of a call that began at `started`.
-    pub(crate) fn patience(&self, budget: Budget, started: Moment) -> Patience {
-        match budget {
-            Budget::Try => Patience::for_silence(self.response_limit.min(self.unreachable_after), started),
-            Budget::Within(limit) => Patience::until(started.plus(limit), started),
-            Budget::Unlimited => Patience::for_silence(self.unreachable_after, started),
+    pub(crate) fn retry_deadline(&self, wait_timeout: WaitTimeout, started: Moment) -> RetryDeadline {
+        match wait_timeout {
+            WaitTimeout::Try => RetryDeadline::for_silence(self.response_timeout.min(self.unreachable_after), started),
+            WaitTimeout::Within(timeout) => RetryDeadline::until(started.plus(timeout), started),
+            WaitTimeout::Unlimited => RetryDeadline::for_silence(self.unreachable_after, started),
         }
     }
 }
@@ -203,9 +203,9 @@ impl Default for Settings {
             prefix: Prefix::default(),
             layout: Layout::default(),
             servers: "the embedded engine".to_owned(),
-            response_limit: RESPONSE_LIMIT,
+            response_timeout: RESPONSE_TIMEOUT,
             unreachable_after: UNREACHABLE_AFTER,
-            flush_limit: Duration::from_secs(1),
+            flush_timeout: Duration::from_secs(1),
             handoff: HandoffBudget::default(),
             pickup_timeout: Duration::from_secs(1),
             fair_grace: Duration::from_secs(5),
@@ -234,18 +234,18 @@ impl Core {
         settings: Settings,
     ) -> Arc<Self> {
         let traffic = Arc::default();
-        let flush_limit = if executor.sends_from_own_thread() {
-            settings.flush_limit
+        let flush_timeout = if executor.sends_from_own_thread() {
+            settings.flush_timeout
         } else {
             Duration::ZERO
         };
         Arc::new(Self {
-            flush: Flush::new(flush_limit),
+            flush: Flush::new(flush_timeout),
             renewal: Renewal::new(
                 Arc::clone(&engine),
                 Arc::clone(&time),
                 Arc::clone(&traffic),
-                settings.response_limit,
+                settings.response_timeout,
             ),
             engine,
             settings,
@@ -299,8 +299,8 @@ impl Core {
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
         // An unanswered request can run until its time limit, which is longest on a slow server.
         let lease = Duration::from_millis(lease_ms);
-        let longest_limit = limit_after(Duration::MAX, self.settings.response_limit, lease);
-        self.clock_now().plus(longest_limit).plus(lease)
+        let longest_timeout = timeout_after(Duration::MAX, self.settings.response_timeout, lease);
+        self.clock_now().plus(longest_timeout).plus(lease)
     }
 
     /// Starts a task with the user's work, and counts it in [`carried`](Self::carried) of this keeper and of `others`.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::Core;
-use super::attempt::Budget;
+use super::attempt::WaitTimeout;
 use super::retry::FailureStreak;
 use super::traffic::RequestClass;
 use crate::base::kind::ObjectKind;
-use crate::base::limits::Patience;
+use crate::base::timeouts::RetryDeadline;
 use crate::base::name::Name;
-use crate::engine::{Action, Answer, Lane, Operation, Outcome, StepError, Target, TypedStep};
+use crate::engine::{Action, Answer, ConnectionKind, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
 /// Performs an operation, retrying through `unreachable_after` of an outage.
@@ -26,9 +26,9 @@ pub(crate) async fn operate(
 ) -> Result<Outcome, Error> {
     core.check(target)?;
     let now = core.now();
-    let patience = core.settings.patience(Budget::Unlimited, now);
+    let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, now);
     let operation = Operation::new(target, action, &core.owners.next());
-    let answer = operate_in_turn(core, operation, patience).await;
+    let answer = operate_in_turn(core, operation, retry_deadline).await;
     let failed = |failures: FailureStreak| failures.error_at(core.clock_now()).into_error(doing, target);
     Ok(answer.map_err(failed)?.reply)
 }
@@ -38,18 +38,18 @@ type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>
 
 /// Like [`operate_until`] for a caller's operation, which queues in the client if too many are in flight.
 #[inline]
-pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut patience: Patience) -> OperationFuture<'_> {
+pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut retry_deadline: RetryDeadline) -> OperationFuture<'_> {
     Box::pin(async move {
         let server = core.server_of(&operation.target.name);
         if let Some(_slot) = server.direct_slot() {
-            return operate_until(core, Lane::Foreground, operation, patience).await;
+            return operate_until(core, ConnectionKind::Foreground, operation, retry_deadline).await;
         }
         let own = Arc::clone(core);
         let work = async move {
             let _slot = own
-                .turn(&server, &operation.target.name, RequestClass::Call, &mut patience)
+                .turn(&server, &operation.target.name, RequestClass::Call, &mut retry_deadline)
                 .await?;
-            operate_until(&own, Lane::Background, operation, patience).await
+            operate_until(&own, ConnectionKind::Background, operation, retry_deadline).await
         };
         core.overflow(work, drop).await?
     })
@@ -57,11 +57,11 @@ pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut patien
 
 /// Sends an operation, and retries transient failures for as long as the `patience` lasts.
 #[inline]
-pub(super) fn operate_until(core: &Core, lane: Lane, operation: Operation, patience: Patience) -> OperationFuture<'_> {
+pub(super) fn operate_until(core: &Core, connection_kind: ConnectionKind, operation: Operation, retry_deadline: RetryDeadline) -> OperationFuture<'_> {
     Box::pin(async move {
         let name = &operation.target.name;
         let step = || operation.clone();
-        core.ask_until(lane, name, patience, StepError::is_transient, step)
+        core.ask_until(connection_kind, name, retry_deadline, StepError::is_transient, step)
             .await
     })
 }
@@ -75,7 +75,7 @@ pub(crate) async fn ask_once<S: TypedStep>(
     wanted: ObjectKind,
 ) -> Result<S::Reply, Error> {
     core.check_open()?;
-    let limit = core.settings.response_limit;
-    let answer = core.send::<S>(Lane::Foreground, name, step.into(), limit).await;
+    let timeout = core.settings.response_timeout;
+    let answer = core.send::<S>(ConnectionKind::Foreground, name, step.into(), timeout).await;
     Ok(answer.map_err(|error| error.into_error_of(doing, name, wanted))?.reply)
 }

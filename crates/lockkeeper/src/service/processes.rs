@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Core, lock};
 use crate::base::clock::Moment;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::base::owner::process_of;
 use crate::base::process::{Process, ProcessId};
 use crate::base::random::{HashMap, HashSet};
@@ -82,13 +82,13 @@ impl Core {
         let (engine, record) = (Arc::clone(&self.engine), Arc::clone(&self.own_record));
         record.exists.store(true, Ordering::Release);
         let closed = Arc::clone(&self.closed);
-        let limit = self.settings.response_limit;
+        let timeout = self.settings.response_timeout;
         let (first_write, written) = oneshot::channel::<()>();
         let mut first_write = Some(first_write);
         self.executor.spawn(async move {
             while !closed.initialized() {
                 let mut pause = RECORD_INTERVAL;
-                if let Err(error) = engine.processes(ProcessRequest::Record(record.ttl()), limit).await {
+                if let Err(error) = engine.processes(ProcessRequest::Record(record.ttl()), timeout).await {
                     tracing::debug!(?error, "cannot write the process record");
                     if error.is_transient() {
                         pause = RECORD_RETRY_PAUSE;
@@ -184,7 +184,7 @@ impl Core {
 
     /// A failed request yields an empty list, which proves nothing.
     async fn ask_processes(&self, request: ProcessRequest) -> ProcessList {
-        let list = self.engine.processes(request, self.settings.response_limit).await;
+        let list = self.engine.processes(request, self.settings.response_timeout).await;
         list.unwrap_or_default()
     }
 

@@ -15,7 +15,7 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
-use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
+use crate::engine::{Answer, Engine, ConnectionKind, Renew, Renewed, StepError};
 use crate::error::LossReason;
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
@@ -39,7 +39,7 @@ pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
     time: Arc<dyn Timebase>,
     traffic: Arc<TrafficTable>,
-    response_limit: Duration,
+    response_timeout: Duration,
     /// The holds in order of their due time; see [`key_of`].
     holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
     can_fail_over: bool,
@@ -55,14 +55,14 @@ impl Renewal {
         engine: Arc<dyn Engine>,
         time: Arc<dyn Timebase>,
         traffic: Arc<TrafficTable>,
-        response_limit: Duration,
+        response_timeout: Duration,
     ) -> Arc<Self> {
         Arc::new(Self {
             can_fail_over: engine.failovers().is_some(),
             engine,
             time,
             traffic,
-            response_limit,
+            response_timeout,
             holds: Mutex::default(),
             failovers: AtomicU64::new(0),
             last_failover: AtomicMoment::default(),
@@ -273,7 +273,7 @@ impl Renewal {
         let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
             // A batch has the shortest limit of its holds, which must not hold back those that need a longer one.
-            let is_slow = hold.request_limit(self.response_limit) > self.response_limit;
+            let is_slow = hold.request_timeout(self.response_timeout) > self.response_timeout;
             let group = (
                 hold.target().support.renewal_group,
                 is_slow.then(|| hold.spec().terms.milliseconds),
@@ -289,11 +289,11 @@ impl Renewal {
         let failovers = self.failovers.load(Ordering::Acquire);
         let left = batch.iter().map(|hold| hold.deadline().since(now)).min();
         let left = left.unwrap_or_default().max(Duration::from_millis(5));
-        let limit = batch
+        let timeout = batch
             .iter()
-            .map(|hold| hold.request_limit(self.response_limit))
+            .map(|hold| hold.request_timeout(self.response_timeout))
             .fold(left, Ord::min);
-        let answer = self.engine.ask(Lane::Background, steps(&batch, now), limit).await;
+        let answer = self.engine.ask(ConnectionKind::Background, steps(&batch, now), timeout).await;
         let (sent, now) = (now, self.clock_now());
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
@@ -372,7 +372,7 @@ mod tests {
     use crate::base::process::ProcessId;
     use crate::engine::{MUTEX, Target};
     use crate::service::attempt::tests::request;
-    use crate::service::attempt::{Attempt, Budget};
+    use crate::service::attempt::{Attempt, WaitTimeout};
     use crate::service::executor::Executor;
     use crate::service::{Core, Settings};
 
@@ -393,7 +393,7 @@ mod tests {
     /// Adds a hold with the default lease, which is due 10 s after `since`.
     fn add(core: &Core, since: Moment) -> Arc<Hold> {
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
-        let attempt = Arc::new(Attempt::new(core, &target, &request(Budget::Try), 1));
+        let attempt = Arc::new(Attempt::new(core, &target, &request(WaitTimeout::Try), 1));
         let hold = Arc::new(Hold::new(attempt.grant(since, 1, 1), Arc::clone(&core.meters)));
         core.renewal.add(&hold);
         hold

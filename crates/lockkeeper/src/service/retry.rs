@@ -1,4 +1,4 @@
-//! Applies the [policy of time limits](crate::base::limits): repeats a step, and decides why a call has failed.
+//! Applies the [policy of time limits](crate::base::timeouts): repeats a step, and decides why a call has failed.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::{Core, lock};
 use crate::base::clock::Moment;
-use crate::base::limits::{Backoff, NO_REPLY_AFTER, Patience, RETRY_WINDOW, ReplyPace};
+use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, RetryDeadline, RETRY_WINDOW, ReplyPace};
 use crate::base::name::Name;
-use crate::engine::{Answer, Cause, Lane, Step, StepError, Target, TypedStep};
+use crate::engine::{Answer, Cause, ConnectionKind, Step, StepError, Target, TypedStep};
 use crate::error::{Effect, Error};
 
 /// The consecutive failed requests of one call, or of one wait queue.
@@ -58,9 +58,9 @@ impl Core {
     /// `step` builds each request. At least one request is sent.
     pub(crate) async fn ask_until<S: TypedStep>(
         &self,
-        lane: Lane,
+        connection_kind: ConnectionKind,
         name: &Name,
-        mut patience: Patience,
+        mut retry_deadline: RetryDeadline,
         is_retried: fn(&StepError) -> bool,
         step: impl Fn() -> S,
     ) -> Result<Answer<S::Reply>, FailureStreak> {
@@ -73,12 +73,12 @@ impl Core {
             let must_be_recognised = step.must_be_recognised();
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
-            let left = patience.end().since(sent).max(Duration::from_millis(1));
-            let limit = left.min(pace.limit(self.settings.response_limit, step.lease()));
+            let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
+            let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()));
             if let Some(requests) = &requests {
-                requests.send_by.set(sent.plus(limit.max(NO_REPLY_AFTER)));
+                requests.send_by.set(sent.plus(timeout.max(NO_REPLY_AFTER)));
             }
-            let result = self.send::<S>(lane, name, step, limit).await;
+            let result = self.send::<S>(connection_kind, name, step, timeout).await;
             let now = self.clock_now();
             pace.note(now.since(sent));
             let error = match result {
@@ -89,23 +89,23 @@ impl Core {
                 *lock(&self.last_failure) = Some(error.clone());
             }
             let is_revoked = error.cause == Cause::Revoked;
-            let streak = self.add_failure(name, failures, error, sent, limit);
-            patience.note_answer(streak.answered);
+            let streak = self.add_failure(name, failures, error, sent, timeout);
+            retry_deadline.note_answer(streak.answered);
             if must_be_recognised && streak.error.effect == Effect::Possible {
                 // A later repeat could arrive when the server has forgotten this request.
-                patience = patience.at_most(sent.plus(RETRY_WINDOW));
-            } else if patience.deadline == Moment::MAX && streak.answered > sent {
+                retry_deadline = retry_deadline.at_most(sent.plus(RETRY_WINDOW));
+            } else if retry_deadline.deadline == Moment::MAX && streak.answered > sent {
                 // The server may answer every request in time but this one.
-                patience = patience.at_most(now.plus(RETRY_WINDOW));
+                retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
             }
             // The owner id of a revoked attempt cannot be sent again.
             if is_revoked || !is_retried(&streak.error) {
                 return Err(streak);
             }
             tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
-            self.sleep_until(now.plus(backoff.next()).min(patience.end())).await;
+            self.sleep_until(now.plus(backoff.next()).min(retry_deadline.end())).await;
             sent = self.clock_now();
-            if sent >= patience.end() {
+            if sent >= retry_deadline.end() {
                 return Err(streak);
             }
             failures = Some(streak);
@@ -119,9 +119,9 @@ impl Core {
         earlier: Option<FailureStreak>,
         error: StepError,
         sent: Moment,
-        limit: Duration,
+        timeout: Duration,
     ) -> FailureStreak {
-        let was_cut_short = error.silence().is_some() && limit < self.settings.response_limit;
+        let was_cut_short = error.silence().is_some() && timeout < self.settings.response_timeout;
         // Neither of these errors says as much about the server as the one before.
         let kept = earlier.as_ref().map(|earlier| earlier.error.cause.clone());
         let kept =
@@ -130,7 +130,7 @@ impl Core {
         streak.error.cause = kept.unwrap_or(streak.error.cause);
         // A request that ends this late shows that the process was paused, which is no silence of the server.
         let now = self.clock_now();
-        if now.since(sent) > limit + NO_REPLY_AFTER {
+        if now.since(sent) > timeout + NO_REPLY_AFTER {
             streak.answered = now;
         }
         streak
@@ -139,13 +139,13 @@ impl Core {
     /// Performs a step once, and records that the server has answered.
     pub(super) async fn send<S: TypedStep>(
         &self,
-        lane: Lane,
+        connection_kind: ConnectionKind,
         name: &Name,
         step: Step,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
         // The error of a single renewal is inside the reply.
-        let answer = self.engine.perform(lane, step, limit).await?.of::<S>()?;
+        let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
     }
@@ -154,22 +154,22 @@ impl Core {
     ///
     /// # Errors
     /// At the end of the patience, that the server did not send the `missing` reply.
-    pub(super) async fn patiently<T>(
+    pub(super) async fn wait_while_answered<T>(
         &self,
         name: &Name,
         missing: &str,
-        patience: &mut Patience,
+        retry_deadline: &mut RetryDeadline,
         work: impl Future<Output = T>,
     ) -> Result<T, FailureStreak> {
-        let (mut work, since) = (pin!(work), patience.since);
+        let (mut work, since) = (pin!(work), retry_deadline.since);
         loop {
-            let output = self.timeout_at(patience.end(), &mut work).await;
-            patience.note_answer(self.last_answer(name));
+            let output = self.timeout_at(retry_deadline.end(), &mut work).await;
+            retry_deadline.note_answer(self.last_answer(name));
             // Requests that time out also let the work end. One more request could then only be abandoned.
             let now = self.clock_now();
-            if now >= patience.end() {
-                let cause = Cause::no_reply(missing, &self.settings.servers, now.since(patience.since));
-                return Err(FailureStreak::of(StepError::none(cause), since, patience.since));
+            if now >= retry_deadline.end() {
+                let cause = Cause::no_reply(missing, &self.settings.servers, now.since(retry_deadline.since));
+                return Err(FailureStreak::of(StepError::none(cause), since, retry_deadline.since));
             } else if let Some(output) = output {
                 return Ok(output);
             }
@@ -178,26 +178,26 @@ impl Core {
 
     /// The error of a call that began at `started`, and has reached its deadline.
     ///
-    /// `trouble` describes its requests that have failed or are unanswered.
+    /// `failures` describes its requests that have failed or are unanswered.
     pub(super) fn deadline_error(
         &self,
         target: &Target,
         doing: &'static str,
         started: Moment,
-        trouble: Option<FailureStreak>,
+        failures: Option<FailureStreak>,
         was_busy: bool,
     ) -> Error {
         let (now, answered) = (self.clock_now(), self.last_answer(&target.name));
         // A waiter sends few requests, and one slow reply says little about a server that has answered during the call.
-        let mut long_silence = self.settings.response_limit;
+        let mut long_silence = self.settings.response_timeout;
         if answered <= started {
             long_silence = long_silence.min(NO_REPLY_AFTER);
         }
-        let is_outage = |trouble: &FailureStreak| {
-            trouble.error.silence().is_none() || now.since(trouble.since().max(answered)) >= long_silence
+        let is_outage = |failures: &FailureStreak| {
+            failures.error.silence().is_none() || now.since(failures.since().max(answered)) >= long_silence
         };
-        match trouble.filter(is_outage) {
-            Some(trouble) => trouble.error_at(now).into_error(doing, target),
+        match failures.filter(is_outage) {
+            Some(failures) => failures.error_at(now).into_error(doing, target),
             None => Error::TimedOut {
                 name: target.name.to_string(),
                 waited: now.since(started),

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 use super::retry::FailureStreak;
 use super::{Core, OnDrop};
 use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::limits::Patience;
+use crate::base::timeouts::RetryDeadline;
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::engine::{Cause, Engine, StepError};
@@ -154,20 +154,20 @@ impl Core {
         server: &'a ServerTraffic,
         name: &Name,
         class: RequestClass,
-        patience: &mut Patience,
+        retry_deadline: &mut RetryDeadline,
     ) -> Result<SemaphorePermit<'a>, FailureStreak> {
         if let Some(slot) = server.free_slot(class) {
             return Ok(slot);
         }
         let closed = FailureStreak::of(
             StepError::not_sent("the keeper is closed"),
-            patience.since,
+            retry_deadline.since,
             Moment::ZERO,
         );
         tokio::select! {
             biased;
             () = self.closes() => Err(closed),
-            slot = self.patiently(name, "answer", patience, server.slot(class)) => slot,
+            slot = self.wait_while_answered(name, "answer", retry_deadline, server.slot(class)) => slot,
         }
     }
 

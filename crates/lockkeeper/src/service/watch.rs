@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
-use super::attempt::Budget;
+use super::attempt::WaitTimeout;
 use super::operation::operate_in_turn;
 use super::waiting::{confirmation, recheck_after};
 use crate::base::clock::Moment;
@@ -19,7 +19,7 @@ use crate::error::Error;
 pub(crate) struct Watch {
     core: Arc<Core>,
     target: Arc<Target>,
-    budget: Budget,
+    wait_timeout: WaitTimeout,
     started: Moment,
     deadline: Moment,
     subscription: Option<Subscription>,
@@ -35,14 +35,14 @@ pub(crate) struct SignalCounts {
 
 impl Watch {
     /// Starts a wait that times out after `limit`. A limit of zero allows one query.
-    pub(crate) fn new(core: &Arc<Core>, target: &Arc<Target>, limit: Option<Duration>) -> Self {
+    pub(crate) fn new(core: &Arc<Core>, target: &Arc<Target>, timeout: Option<Duration>) -> Self {
         let started = core.now();
         Self {
             core: Arc::clone(core),
             target: Arc::clone(target),
-            budget: Budget::of_wait(limit),
+            wait_timeout: WaitTimeout::of_wait(timeout),
             started,
-            deadline: limit.map_or(Moment::MAX, |limit| started.plus(limit)),
+            deadline: timeout.map_or(Moment::MAX, |timeout| started.plus(timeout)),
             subscription: None,
         }
     }
@@ -70,8 +70,8 @@ impl Watch {
     }
 
     /// Whether the message `0` arrived after `seen`. Waits for it for up to `limit`.
-    pub(crate) async fn receives_zero(&self, seen: SignalCounts, limit: Duration) -> Result<bool, Error> {
-        let end = self.core.clock_now().plus(limit).min(self.deadline);
+    pub(crate) async fn receives_zero(&self, seen: SignalCounts, timeout: Duration) -> Result<bool, Error> {
+        let end = self.core.clock_now().plus(timeout).min(self.deadline);
         while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {
             if counts.zeros != seen.zeros || self.core.clock_now() >= end {
                 return Ok(counts.zeros != seen.zeros);
@@ -89,27 +89,27 @@ impl Watch {
         let core = &self.core;
         let sent = self.core.clock_now();
         core.check(&self.target)?;
-        let since = if let Budget::Within(_) = self.budget {
+        let since = if let WaitTimeout::Within(_) = self.wait_timeout {
             self.started
         } else {
             sent
         };
-        let patience = core.settings.patience(self.budget, since);
+        let retry_deadline = core.settings.retry_deadline(self.wait_timeout, since);
         let query = Operation::new(&self.target, action, &core.owners.next());
         let result = tokio::select! {
             biased;
-            result = operate_in_turn(core, query, patience) => result,
+            result = operate_in_turn(core, query, retry_deadline) => result,
             () = core.closes() => return Err(Error::Closed),
         };
-        result.map_err(|failures| match self.budget {
-            Budget::Within(_) => core.deadline_error(
+        result.map_err(|failures| match self.wait_timeout {
+            WaitTimeout::Within(_) => core.deadline_error(
                 &self.target,
                 "waiting",
                 self.started,
                 Some(failures),
                 self.subscription.is_some(),
             ),
-            Budget::Try | Budget::Unlimited => failures.error_at(core.clock_now()).into_error("waiting", &self.target),
+            WaitTimeout::Try | WaitTimeout::Unlimited => failures.error_at(core.clock_now()).into_error("waiting", &self.target),
         })
     }
 

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::options::Options;
 use crate::service::Core;
-use crate::service::attempt::{Budget, Request};
+use crate::service::attempt::{WaitTimeout, Request};
 use crate::service::wait_queue::GuardInner;
 
 const ROUND_TRIP: Duration = Duration::from_millis(2);
@@ -29,10 +29,10 @@ async fn acquire(
     core: &Arc<Core>,
     spec: &'static ObjectSpec,
     name: usize,
-    budget: Budget,
+    wait_timeout: WaitTimeout,
 ) -> Result<Arc<GuardInner>, Error> {
     let request = Request {
-        budget,
+        wait_timeout,
         ..Options::default().waiting().unwrap()
     };
     let queue = core.queue(spec, Name::new(&name.to_string()).unwrap());
@@ -42,7 +42,7 @@ async fn acquire(
 /// Starts a call for each name, and drops it before a reply.
 fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Item = usize>) {
     for name in names {
-        assert!(acquire(core, spec, name, Budget::Unlimited).now_or_never().is_none());
+        assert!(acquire(core, spec, name, WaitTimeout::Unlimited).now_or_never().is_none());
     }
 }
 
@@ -50,11 +50,11 @@ fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Ite
 async fn the_clean_up_delays_only_releases_and_the_callers_of_its_names() {
     for spec in [&MUTEX, &FAIR_MUTEX, &READER] {
         let (core, network) = client();
-        let guard = acquire(&core, spec, BURST, Budget::Try).await.unwrap();
+        let guard = acquire(&core, spec, BURST, WaitTimeout::Try).await.unwrap();
         abandon(&core, spec, 0..BURST);
         let (before, began) = (network.sent(), Instant::now());
         drop(guard);
-        let _other = acquire(&core, spec, BURST + 1, Budget::Try).await.unwrap();
+        let _other = acquire(&core, spec, BURST + 1, WaitTimeout::Try).await.unwrap();
         assert_eq!(began.elapsed(), ROUND_TRIP);
         assert!(
             network.sent() - before < BURST as u64 / 4,
@@ -63,8 +63,8 @@ async fn the_clean_up_delays_only_releases_and_the_callers_of_its_names() {
         );
 
         // These names are the last to be cleaned up, and 128 are released in each round trip.
-        let tried = acquire(&core, spec, BURST, Budget::Try);
-        let guards = tokio::try_join!(tried, acquire(&core, spec, BURST - 1, Budget::Unlimited));
+        let tried = acquire(&core, spec, BURST, WaitTimeout::Try);
+        let guards = tokio::try_join!(tried, acquire(&core, spec, BURST - 1, WaitTimeout::Unlimited));
         assert!(
             guards.is_ok() && began.elapsed() < ROUND_TRIP * 20,
             "{:?}",
@@ -77,7 +77,7 @@ async fn the_clean_up_delays_only_releases_and_the_callers_of_its_names() {
 async fn a_call_that_times_out_behind_the_clean_up_adds_nothing_to_it() {
     let (core, network) = client();
     abandon(&core, &FAIR_MUTEX, 0..1);
-    let late = acquire(&core, &FAIR_MUTEX, 0, Budget::Within(ROUND_TRIP / 2)).await;
+    let late = acquire(&core, &FAIR_MUTEX, 0, WaitTimeout::Within(ROUND_TRIP / 2)).await;
     assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
     sleep(ROUND_TRIP).await;
     assert_eq!(network.sent(), 2, "the first call's acquire and release");
@@ -92,6 +92,6 @@ async fn the_clean_up_stays_bounded_if_calls_are_abandoned_faster() {
     }
     assert!(core.revocations.running() < 5 * BURST, "{}", core.revocations.running());
     let began = Instant::now();
-    let _guard = acquire(&core, &MUTEX, 10 * BURST, Budget::Try).await.unwrap();
+    let _guard = acquire(&core, &MUTEX, 10 * BURST, WaitTimeout::Try).await.unwrap();
     assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
 }

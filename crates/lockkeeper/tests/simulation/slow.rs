@@ -193,14 +193,14 @@ async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore
 }
 
 #[test(paused, model = [true, false])]
-async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_allows(has_limit: bool) {
+async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_allows(has_timeout: bool) {
     let (_seeded, network) = (seed(1), Network::new());
-    let builder = Keeper::builder().unreachable_after(secs(if has_limit { 10 } else { 600 }));
+    let builder = Keeper::builder().unreachable_after(secs(if has_timeout { 10 } else { 600 }));
     let link = network.link();
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
     let refusing = link.on(Matcher::any()).refuse_connections();
     let barrier = keeper.barrier("a", 1);
-    let barrier = if has_limit {
+    let barrier = if has_timeout {
         barrier.max_wait(secs(600))
     } else {
         barrier

@@ -18,11 +18,11 @@ use section::Section;
 
 use crate::holding::Hold;
 
-/// A renewed lease well below [`PATIENCE`]. A Redisson waiter that misses a message sleeps for the remaining lease.
+/// A renewed lease well below [`LONG_TIMEOUT`]. A Redisson waiter that misses a message sleeps for the remaining lease.
 const LEASE: Lease = Lease::renewed(Duration::from_secs(10));
 
 /// A wait this long must succeed, because holds last only milliseconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parameters of one load process.
 #[derive(Debug, Clone)]
@@ -98,7 +98,7 @@ impl Worker {
     async fn round(&mut self, contended: &Contended) -> bool {
         let patient = self.random.u8(0..4) > 0;
         let wait = if patient {
-            PATIENCE
+            LONG_TIMEOUT
         } else {
             Duration::from_millis(self.random.u64(0..20))
         };
@@ -117,7 +117,7 @@ impl Worker {
             .await
         {
             Ok(hold) => hold,
-            Err(error) if error.is_contention() || matches!(error, Error::TimedOut { .. }) => {
+            Err(error) if error.is_busy() || matches!(error, Error::TimedOut { .. }) => {
                 for attempt in attempts {
                     attempt.refused(if patient { "stuck" } else { "impatient" });
                 }

@@ -17,7 +17,7 @@ pub(crate) async fn both_sides_name_the_same_leader(stage: Stage) {
     let mut held = stage.acquire(Theirs, 0).await;
     let mut observation = election.observe();
     assert_eq!(next_leader(&mut observation).await, Some(stage.caller(0)));
-    assert!(election.try_campaign().await.unwrap_err().is_contention());
+    assert!(election.try_campaign().await.unwrap_err().is_busy());
 
     for (caller, waiter) in [(1, stage.enqueue(Ours, 1).await), (2, stage.enqueue(Theirs, 2).await)] {
         held.release().await;

@@ -38,7 +38,7 @@ pub(crate) async fn attempts_fail_only_while_the_other_side_holds(stage: Stage) 
 
     let theirs = stage.acquire(Theirs, 0).await;
     let refused = attempt().await.err();
-    assert!(refused.as_ref().is_some_and(Error::is_contention), "{refused:?}");
+    assert!(refused.as_ref().is_some_and(Error::is_busy), "{refused:?}");
     theirs.release().await;
     attempt().await.expect("no attempt left an entry").release().await;
 }

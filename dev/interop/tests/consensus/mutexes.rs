@@ -96,8 +96,8 @@ pub(crate) async fn other_mutexes_exclude_the_peer(stage: Stage) {
     keep_waiting([&waiter]).await;
     guard.unlock().await.unwrap();
     let theirs = waiter.granted().await;
-    assert!(fair.try_lock().await.unwrap_err().is_contention());
-    assert!(multi.try_lock().await.unwrap_err().is_contention());
+    assert!(fair.try_lock().await.unwrap_err().is_busy());
+    assert!(multi.try_lock().await.unwrap_err().is_busy());
     theirs.release().await;
 
     let guard = multi.lock().await.unwrap();

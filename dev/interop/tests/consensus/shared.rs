@@ -59,7 +59,7 @@ pub(crate) async fn an_upgrade_respects_their_readers(write: Stage) {
     let guard = write.keeper().await.rwlock(write.name).read().await.unwrap();
     let reader = read.acquire(Theirs, 0).await;
     let (guard, refused) = guard.try_upgrade().await.unwrap_err();
-    assert!(refused.is_contention(), "{refused:?}");
+    assert!(refused.is_busy(), "{refused:?}");
     reader.release().await;
 
     let guard = guard.try_upgrade().await.unwrap();
@@ -80,7 +80,7 @@ pub(crate) async fn both_sides_count_the_same_permits(stage: Stage) {
     soon(start(0, "acquire").answer()).await.unwrap();
     let two = semaphore.try_acquire_many(2).await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), 0);
-    assert!(semaphore.try_acquire().await.unwrap_err().is_contention());
+    assert!(semaphore.try_acquire().await.unwrap_err().is_busy());
     assert!(!start(1, "try").value::<bool>().await);
 
     let waiters = [start(1, "acquire"), start(2, "acquire")];

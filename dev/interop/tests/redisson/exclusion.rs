@@ -74,7 +74,7 @@ async fn each_is_refused(stage: &Stage, pair: Pair) {
     for wait in [Duration::ZERO, ms(300)] {
         let refused = pair.acquire(&keeper, name, Some(wait)).await;
         assert!(
-            refused.as_ref().is_err_and(lockkeeper::Error::is_contention),
+            refused.as_ref().is_err_and(lockkeeper::Error::is_busy),
             "{refused:?}"
         );
     }

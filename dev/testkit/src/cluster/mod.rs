@@ -10,7 +10,7 @@ use crate::server::{RedisServer, ServerBuilder};
 use crate::wait::wait_until;
 
 /// Time limit for forming the cluster, a failover or a slot migration.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SLOTS: u16 = 16_384;
 
@@ -124,7 +124,7 @@ impl RedisCluster {
     pub async fn takes_over(&self, index: usize) {
         let id = id(&self.replicas[index]).await;
         for node in self.nodes().filter(|node| node.is_running()) {
-            wait_until("a new master", PATIENCE, async || {
+            wait_until("a new master", LONG_TIMEOUT, async || {
                 let nodes: String = node.query(cmd("CLUSTER").arg("NODES")).await;
                 let line = nodes.lines().find(|line| line.starts_with(&id)).unwrap_or_default();
                 if line.contains("master") { Ok(()) } else { Err(nodes) }
@@ -209,7 +209,7 @@ impl RedisCluster {
         }
         let count = self.nodes().count();
         for node in self.nodes() {
-            wait_until("all nodes known", PATIENCE, async || {
+            wait_until("all nodes known", LONG_TIMEOUT, async || {
                 let nodes: String = node.query(cmd("CLUSTER").arg("NODES")).await;
                 let known = nodes.lines().filter(|line| !line.contains("handshake")).count();
                 if known == count { Ok(()) } else { Err(nodes) }
@@ -228,7 +228,7 @@ impl RedisCluster {
 
     async fn is_whole(&self) {
         for node in self.nodes() {
-            wait_until("a whole cluster", PATIENCE, async || {
+            wait_until("a whole cluster", LONG_TIMEOUT, async || {
                 let reported: String = node.query(cmd("CLUSTER").arg("INFO")).await;
                 if reported.contains("cluster_state:ok") {
                     Ok(())
@@ -239,7 +239,7 @@ impl RedisCluster {
             .await;
         }
         for replica in &self.replicas {
-            wait_until("a replica in step", PATIENCE, async || {
+            wait_until("a replica in step", LONG_TIMEOUT, async || {
                 let reported: String = replica.query(cmd("INFO").arg("replication")).await;
                 if reported.contains("master_link_status:up") {
                     Ok(())
@@ -251,7 +251,7 @@ impl RedisCluster {
         }
         let replicas = self.replicas.len();
         for node in self.nodes() {
-            wait_until("replicas known", PATIENCE, async || {
+            wait_until("replicas known", LONG_TIMEOUT, async || {
                 let nodes: String = node.query(cmd("CLUSTER").arg("NODES")).await;
                 if nodes.matches("slave").count() == replicas {
                     Ok(())

@@ -16,7 +16,7 @@ use crate::server::Running;
 use crate::{Relay, free_address, signal};
 
 /// Time limit for a reply to a status request.
-const STATUS_LIMIT: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of the relay in front of a listener for other members.
 pub(super) fn relayed(listener: SocketAddr) -> SocketAddr {
@@ -117,8 +117,8 @@ impl Member {
 
     /// Sends `request` and reads to the end. Uses a thread, so that the caller's runtime needs no drivers.
     pub(super) async fn ask(&self, request: &str) -> io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&self.plain, STATUS_LIMIT)?;
-        stream.set_read_timeout(Some(STATUS_LIMIT))?;
+        let mut stream = TcpStream::connect_timeout(&self.plain, STATUS_TIMEOUT)?;
+        stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
         let (sender, reply) = oneshot::channel();
         std::thread::spawn(move || {

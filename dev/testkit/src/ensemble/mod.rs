@@ -24,7 +24,7 @@ use crate::skip::is_available;
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};
 
 /// Time limit for starting and for electing a leader.
-const READY_LIMIT: Duration = Duration::from_secs(90);
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A kind of consensus store.
@@ -209,7 +209,7 @@ impl Ensemble {
         command.stderr(Stdio::null());
         let process = Process::from_command(command).expect("etcd runs");
         let listens = async || std::net::TcpStream::connect(address).is_ok();
-        wait_until("the proxy", READY_LIMIT, listens).await;
+        wait_until("the proxy", READY_TIMEOUT, listens).await;
         (address, process)
     }
 
@@ -236,14 +236,14 @@ impl Ensemble {
     /// If they elect none in time, with their logs.
     pub async fn leader(&self) -> usize {
         let start = Instant::now();
-        while start.elapsed() < READY_LIMIT {
+        while start.elapsed() < READY_TIMEOUT {
             if let Some(leader) = self.agreed_leader().await {
                 return leader;
             }
             real_time::sleep(POLL_INTERVAL).await;
         }
         let logs: Vec<_> = self.members.iter().map(Member::log).collect();
-        panic!("no leader after {READY_LIMIT:?}:\n{}", logs.join("\n----\n"));
+        panic!("no leader after {READY_TIMEOUT:?}:\n{}", logs.join("\n----\n"));
     }
 
     async fn agreed_leader(&self) -> Option<usize> {

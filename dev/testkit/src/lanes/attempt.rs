@@ -105,7 +105,7 @@ pub(super) enum Outcome {
         location: String,
         message: String,
         /// Whether a stall of the machine may have caused it.
-        may_be_void: bool,
+        may_be_inconclusive: bool,
     },
 }
 
@@ -136,6 +136,6 @@ pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
     ended.unwrap_or_else(|(location, message)| Outcome::Failed {
         location,
         message,
-        may_be_void: !danger.load(Ordering::SeqCst) && STRAY_DANGERS.load(Ordering::SeqCst) == strays,
+        may_be_inconclusive: !danger.load(Ordering::SeqCst) && STRAY_DANGERS.load(Ordering::SeqCst) == strays,
     })
 }

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use tempfile::TempDir;
 
 use super::programs::{pooler_program, server_folder};
-use super::{PostgresServer, READY_LIMIT, SqlClient};
+use super::{PostgresServer, READY_TIMEOUT, SqlClient};
 use crate::watchdog::Watchdog;
 use crate::{free_address, signal, wait_until};
 
@@ -63,7 +63,7 @@ impl Pgpool {
             child,
             folder,
         };
-        wait_until("Pgpool-II", READY_LIMIT, async || {
+        wait_until("Pgpool-II", READY_TIMEOUT, async || {
             assert!(!signal::has_ended(&balancer.child), "{}", balancer.log());
             SqlClient::connect(balancer.folder.path().join(format!(".s.PGSQL.{port}"))).await
         })

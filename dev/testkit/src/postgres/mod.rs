@@ -34,7 +34,7 @@ use crate::skip::is_available;
 use crate::{LossyRelay, Relay, free_address, signal, wait_until};
 
 /// Time limit for starting, recovering and catching up.
-const READY_LIMIT: Duration = Duration::from_secs(90);
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn is_server_available() -> bool {
     is_available("PostgreSQL", programs::PROGRAMS.is_some())
@@ -181,7 +181,7 @@ impl PostgresServer {
     /// Waits until a query returns exactly these rows.
     pub async fn wait_for_rows(&self, query: &str, expected: &[&str]) {
         let client = self.client().await;
-        wait_until(&format!("{expected:?} from {query}"), READY_LIMIT, async || {
+        wait_until(&format!("{expected:?} from {query}"), READY_TIMEOUT, async || {
             let rows = client.sql(query).await;
             if rows == expected { Ok(()) } else { Err(rows) }
         })
@@ -194,7 +194,7 @@ impl PostgresServer {
         let before = client.sql(loaded).await;
         client.sql(&format!("ALTER SYSTEM SET {name} = '{value}'")).await;
         client.sql("SELECT pg_reload_conf()").await;
-        wait_until("the reload", READY_LIMIT, async || client.sql(loaded).await != before).await;
+        wait_until("the reload", READY_TIMEOUT, async || client.sql(loaded).await != before).await;
     }
 
     /// What the server has logged, also before a restart.
@@ -225,7 +225,7 @@ impl PostgresServer {
         }
         let child = command.stdout(log.try_clone().expect("a file")).stderr(log).spawn();
         *self.running() = Some(Postmaster::watched(child.expect("postgres runs"), self.folder()));
-        wait_until("PostgreSQL", READY_LIMIT, async || {
+        wait_until("PostgreSQL", READY_TIMEOUT, async || {
             let has_ended = (self.running().as_ref()).is_none_or(|running| signal::has_ended(&running.child));
             assert!(!has_ended, "the server exited:\n{}", self.log());
             self.try_client().await.map(drop)
@@ -242,7 +242,7 @@ impl PostgresServer {
     pub async fn freeze_log_writer(&self) {
         // While it waits for work, it holds no lock that others need.
         let query = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'WalWriterMain'";
-        wait_until("an idle log writer", READY_LIMIT, async || {
+        wait_until("an idle log writer", READY_TIMEOUT, async || {
             let Some(pid) = self.sql(query).await.pop() else {
                 return false;
             };

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
 use super::programs::{OTHER_USER, pooler_program, server_folder};
-use super::{PostgresServer, READY_LIMIT};
+use super::{PostgresServer, READY_TIMEOUT};
 use crate::server::Running;
 use crate::{free_address, signal, wait_until};
 
@@ -55,7 +55,7 @@ impl PgBouncer {
             running,
             folder,
         };
-        wait_until("PgBouncer", READY_LIMIT, async || {
+        wait_until("PgBouncer", READY_TIMEOUT, async || {
             assert!(!signal::has_ended(&pooler.running.child), "{}", pooler.log());
             TcpStream::connect(address).is_ok()
         })

@@ -23,7 +23,7 @@ use super::rule::{Fault, RuleState, Way};
 use crate::resp::{self, Malformed};
 
 /// How long the server gets to answer what a cut connection has sent.
-const DRAIN_LIMIT: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -126,7 +126,7 @@ fn note_fired(rules: &[Arc<RuleState>]) {
 async fn drain(mut server: TcpStream) {
     let _ = server.shutdown().await;
     let mut sink = tokio::io::sink();
-    let _ = timeout(DRAIN_LIMIT, tokio::io::copy(&mut server, &mut sink)).await;
+    let _ = timeout(DRAIN_TIMEOUT, tokio::io::copy(&mut server, &mut sink)).await;
 }
 
 impl Link {

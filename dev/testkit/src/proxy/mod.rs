@@ -45,7 +45,7 @@ use link::Link;
 use rule::RuleBook;
 
 /// Time limit for the proxy's thread to carry out a command.
-const ORDER_LIMIT: Duration = Duration::from_secs(10);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State shared by the handle and the proxy's thread.
 #[derive(Debug)]
@@ -186,8 +186,8 @@ impl Proxy {
         let start = Instant::now();
         while chosen.iter().any(|number| self.shared.links().contains_key(number)) {
             assert!(
-                start.elapsed() < ORDER_LIMIT,
-                "connections are not closed after {ORDER_LIMIT:?}"
+                start.elapsed() < ORDER_TIMEOUT,
+                "connections are not closed after {ORDER_TIMEOUT:?}"
             );
             thread::sleep(Duration::from_millis(1));
         }
@@ -217,7 +217,7 @@ impl Proxy {
         let orders = self.orders.as_ref().expect("the proxy runs until it is dropped");
         orders.send(Order { open, done }).expect("the proxy's thread runs");
         result
-            .recv_timeout(ORDER_LIMIT)
+            .recv_timeout(ORDER_TIMEOUT)
             .expect("the proxy's thread answers")
             .expect("the system lets a port be opened and shut");
     }

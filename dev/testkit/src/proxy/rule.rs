@@ -11,7 +11,7 @@ use super::matcher::{Matcher, Sight};
 use crate::real_time;
 
 /// How long [`Rule::fired`] waits.
-const FIRE_LIMIT: Duration = Duration::from_secs(10);
+const FIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A direction of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,7 +173,7 @@ impl Rule {
     ///
     /// If it has not after ten seconds of real time.
     pub async fn fired(&self) {
-        self.fired_times(1, FIRE_LIMIT).await;
+        self.fired_times(1, FIRE_TIMEOUT).await;
     }
 
     /// Waits until the fault has fired `times` times, for at most `limit` of real time.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Stale;
 
 /// How long the register may take to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One connection to a [`RegisterServer`](super::RegisterServer). Its calls block for a loopback round trip.
 #[derive(Debug)]
@@ -22,8 +22,8 @@ impl RegisterClient {
     ///
     /// If the connection fails.
     pub fn connect(address: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, ANSWER_LIMIT)?;
-        stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+        let stream = TcpStream::connect_timeout(&address, ANSWER_TIMEOUT)?;
+        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self {
             stream: BufReader::new(stream),

@@ -22,10 +22,10 @@ pub const MASTER_NAME: &str = "the-master";
 /// Time limit for a change in the group.
 ///
 /// A failover takes two seconds, but a failed one is retried only after twice the failover timeout.
-const PATIENCE: Duration = Duration::from_secs(90);
+const LONG_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Time limit for one query to one server.
-const QUERY_LIMIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A master, its replicas and their sentinels. Dropping it kills them all.
 ///
@@ -107,7 +107,7 @@ impl ReplicatedGroup {
     /// # Panics
     ///
     /// As [`cut_link`](Self::cut_link), and if the replica does not come back.
-    pub async fn mend_link(&self, replica: usize) {
+    pub async fn restore_link(&self, replica: usize) {
         let link = self.link(replica);
         link.clear();
         link.reset_all();
@@ -124,7 +124,7 @@ impl ReplicatedGroup {
         // `PUBLISH` is replicated like a write, but stores nothing.
         both.cmd("PUBLISH").arg("lockkeeper-testkit").arg("").ignore();
         both.cmd("WAIT").arg(replicas).arg(50);
-        wait_until("replicas that confirm", PATIENCE, async || {
+        wait_until("replicas that confirm", LONG_TIMEOUT, async || {
             let mut connection = connection(&self.nodes[node]).await.ok_or(0_usize)?;
             let (confirmed,): (usize,) = both.query_async(&mut connection).await.map_err(|_| 0_usize)?;
             if confirmed >= replicas { Ok(()) } else { Err(confirmed) }
@@ -151,7 +151,7 @@ impl ReplicatedGroup {
     /// If that does not happen.
     pub async fn replica_is_up(&self, node: usize) {
         let node = &self.nodes[node];
-        wait_until("a replica with its data", PATIENCE, async || {
+        wait_until("a replica with its data", LONG_TIMEOUT, async || {
             try_query(node, cmd("INFO").arg("replication"))
                 .await
                 .is_some_and(|text: String| text.contains("master_link_status:up"))
@@ -197,7 +197,7 @@ impl ReplicatedGroup {
     ///
     /// If that does not happen.
     pub async fn master_other_than(&self, node: usize) -> usize {
-        wait_until("another master", PATIENCE, async || match self.named_master().await {
+        wait_until("another master", LONG_TIMEOUT, async || match self.named_master().await {
             Some(named) if named != node && role(&self.nodes[named]).await.as_deref() == Some("master") => Ok(named),
             named => Err(named),
         })
@@ -210,13 +210,13 @@ impl ReplicatedGroup {
     ///
     /// If no new master appears.
     pub async fn fail_over(&self) -> usize {
-        let before = wait_until("a master", PATIENCE, async || {
+        let before = wait_until("a master", LONG_TIMEOUT, async || {
             self.named_master().await.ok_or("no agreement")
         })
         .await;
         let sentinel = self.sentinels.iter().find(|one| one.is_running());
         let sentinel = sentinel.expect("a living sentinel");
-        wait_until("the beginning of a failover", PATIENCE, async || {
+        wait_until("the beginning of a failover", LONG_TIMEOUT, async || {
             let mut connection = sentinel.connection().await;
             let mut command = cmd("SENTINEL");
             command.arg("FAILOVER").arg(MASTER_NAME);
@@ -233,7 +233,7 @@ impl ReplicatedGroup {
     ///
     /// If that does not happen.
     pub async fn settled(&self) {
-        let master = wait_until("a settled group", PATIENCE, async || {
+        let master = wait_until("a settled group", LONG_TIMEOUT, async || {
             let named = self.named_master().await.ok_or("no agreement".to_owned())?;
             for (index, node) in self.nodes.iter().enumerate() {
                 if !node.is_running() {
@@ -267,7 +267,7 @@ impl ReplicatedGroup {
             set_periods(sentinel, &[("INFO-PERIOD", 100), ("PUBLISH-PERIOD", 100)]).await;
         }
         for sentinel in &self.sentinels {
-            wait_until("sentinels that know of each other", PATIENCE, async || {
+            wait_until("sentinels that know of each other", LONG_TIMEOUT, async || {
                 self.is_informed(sentinel).await
             })
             .await;
@@ -315,7 +315,7 @@ async fn try_query<T: FromRedisValue>(server: &RedisServer, command: &Cmd) -> Op
         let mut connection = connection(server).await?;
         command.query_async(&mut connection).await.ok()
     };
-    real_time::timeout(QUERY_LIMIT, asking).await.ok().flatten()
+    real_time::timeout(QUERY_TIMEOUT, asking).await.ok().flatten()
 }
 
 async fn connection(server: &RedisServer) -> Option<MultiplexedConnection> {

@@ -13,7 +13,7 @@ use super::RedisServer;
 use crate::real_time;
 
 /// Time limit for one query.
-const QUERY_LIMIT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The server's counters for one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -93,7 +93,7 @@ impl RedisServer {
             .set_response_timeout(None)
             .set_connection_timeout(None);
         real_time::timeout(
-            QUERY_LIMIT,
+            QUERY_TIMEOUT,
             client.get_multiplexed_async_connection_with_config(&config),
         )
         .await
@@ -108,7 +108,7 @@ impl RedisServer {
     /// If it fails or is not answered within ten seconds of real time.
     pub async fn query<T: FromRedisValue>(&self, command: &Cmd) -> T {
         let mut connection = self.connection().await;
-        real_time::timeout(QUERY_LIMIT, command.query_async(&mut connection))
+        real_time::timeout(QUERY_TIMEOUT, command.query_async(&mut connection))
             .await
             .unwrap_or_else(|elapsed| panic!("asking {}: {elapsed}", self.address()))
             .unwrap_or_else(|error| panic!("asking {}: {error}", self.address()))

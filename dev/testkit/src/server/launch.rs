@@ -20,7 +20,7 @@ const PORTS: usize = 10;
 /// How often to try the same port again on a restart.
 const SAME_PORT: usize = 50;
 /// How long a server may take until it answers.
-const START_LIMIT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A RAM-backed file system on Linux.
 const MEMORY: &str = "/dev/shm";
@@ -235,7 +235,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
 /// Pings over the unix socket, which belongs to this server for certain and opens after the port is bound.
 fn wait_for_answer(child: &mut Child, password: Option<&str>, folder: &Path) -> Result<(), Failure> {
     let start = Instant::now();
-    while start.elapsed() < START_LIMIT {
+    while start.elapsed() < START_TIMEOUT {
         if signal::has_ended(child) {
             let log = fs::read_to_string(log_path(folder)).unwrap_or_default();
             if log.contains("Address already in use") {
@@ -255,7 +255,7 @@ fn wait_for_answer(child: &mut Child, password: Option<&str>, folder: &Path) -> 
     let log = fs::read_to_string(log_path(folder)).unwrap_or_default();
     Err(io::Error::new(
         ErrorKind::TimedOut,
-        format!("no answer from the server in {START_LIMIT:?}:\n{log}"),
+        format!("no answer from the server in {START_TIMEOUT:?}:\n{log}"),
     )
     .into())
 }

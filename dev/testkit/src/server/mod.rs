@@ -29,7 +29,7 @@ use crate::signal;
 use crate::watchdog::Watchdog;
 
 /// Time limit for a graceful shutdown.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The server's process while there is one.
 #[derive(Debug)]
@@ -191,8 +191,8 @@ impl RedisServer {
             let start = Instant::now();
             while !signal::has_ended(&running.child) {
                 assert!(
-                    start.elapsed() < STOP_LIMIT,
-                    "the server has not ended after {STOP_LIMIT:?}"
+                    start.elapsed() < STOP_TIMEOUT,
+                    "the server has not ended after {STOP_TIMEOUT:?}"
                 );
                 std::thread::sleep(Duration::from_millis(1));
             }

@@ -74,6 +74,6 @@ async fn a_cut_link_lets_nothing_through_until_it_is_mended() {
         !has(&group, 1, "during").await && has(&group, 2, "during").await,
         "only one of the two has it"
     );
-    group.mend_link(1).await;
+    group.restore_link(1).await;
     wait_until("the copy", SOON, async || has(&group, 1, "during").await).await;
 }

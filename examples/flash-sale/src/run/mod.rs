@@ -100,7 +100,7 @@ impl Runs {
         }
         let guard = match self.0.shop.keeper.mutex(RUN_LOCK).try_lock().await {
             Ok(guard) => guard,
-            Err(error) if error.is_contention() => {
+            Err(error) if error.is_busy() => {
                 let detail = "only one run is allowed across all instances; wait for it to finish, or stop it";
                 return Err(Problem::new(Kind::RunInProgress, detail));
             }

@@ -27,8 +27,8 @@ pub(super) async fn sell(purchase: Purchase, mutex: Mutex) -> Result<Outcome, Sa
 /// The whole purchase is one transaction behind `lockkeeper.fence`, so its write needs no condition.
 async fn buy_in_transaction(purchase: &Purchase, token: Token) -> Result<Outcome, SaleError> {
     let (shop, name) = (&purchase.shop, lock(Strategy::Fenced));
-    let idle_limit = shop.rules.think.saturating_add(IDLE_MARGIN);
-    let mut transaction = shop.stock.begin_fenced(name, token.into(), idle_limit).await?;
+    let idle_timeout = shop.rules.think.saturating_add(IDLE_MARGIN);
+    let mut transaction = shop.stock.begin_fenced(name, token.into(), idle_timeout).await?;
     let waited = purchase.asked.elapsed();
     let snapshot = transaction.read(&purchase.event).await?;
     if snapshot.left == 0 {

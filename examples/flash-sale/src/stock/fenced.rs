@@ -14,7 +14,7 @@ pub struct FencedTransaction(Transaction<'static, Any>);
 impl Stock {
     /// Begins a transaction for the holder of a lock, and waits for that of an earlier holder to end.
     ///
-    /// The server ends the transaction if it is idle for `idle_limit`, so a frozen holder cannot block the next one.
+    /// The server ends the transaction if it is idle for `idle_timeout`, so a frozen holder cannot block the next one.
     ///
     /// # Errors
     /// If a later holder has committed, or the database fails or is not PostgreSQL.
@@ -22,13 +22,13 @@ impl Stock {
         &self,
         lock: &str,
         token: i64,
-        idle_limit: Duration,
+        idle_timeout: Duration,
     ) -> Result<FencedTransaction, StockError> {
         let mut transaction = self.0.writing.begin().await?;
         sqlx::query("select lockkeeper.fence($1, $2, $3)")
             .bind(lock.to_owned())
             .bind(token)
-            .bind(i32::try_from(idle_limit.as_millis()).unwrap_or(i32::MAX))
+            .bind(i32::try_from(idle_timeout.as_millis()).unwrap_or(i32::MAX))
             .execute(&mut *transaction)
             .await?;
         Ok(FencedTransaction(transaction))

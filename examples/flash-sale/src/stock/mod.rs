@@ -26,7 +26,7 @@ use tempfile::TempDir;
 /// The pool size. For SQLite, this counts only the reading connections.
 const CONNECTIONS: u32 = 16;
 /// How long a statement waits for a connection.
-const ACQUIRE_LIMIT: Duration = Duration::from_secs(10);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stock and its sales. Cheap to clone.
 #[derive(Clone)]
@@ -271,7 +271,7 @@ fn for_sqlite(url: &str) -> Result<String, StockError> {
 fn options(connections: u32) -> AnyPoolOptions {
     AnyPoolOptions::new()
         .max_connections(connections)
-        .acquire_timeout(ACQUIRE_LIMIT)
+        .acquire_timeout(ACQUIRE_TIMEOUT)
 }
 
 async fn sqlite_pool(url: &str, connections: u32) -> Result<AnyPool, StockError> {
@@ -293,7 +293,7 @@ async fn sqlite_pool(url: &str, connections: u32) -> Result<AnyPool, StockError>
 
 /// Tries a single connection to get the real error. A pool would retry and report only a timeout.
 async fn check_connection(url: &str) -> Result<(), StockError> {
-    let connection = tokio::time::timeout(ACQUIRE_LIMIT, AnyConnection::connect(url)).await;
+    let connection = tokio::time::timeout(ACQUIRE_TIMEOUT, AnyConnection::connect(url)).await;
     let connection = connection.map_err(|_| StockError::Database(sqlx::Error::PoolTimedOut))??;
     Ok(connection.close().await?)
 }

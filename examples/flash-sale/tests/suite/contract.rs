@@ -135,7 +135,7 @@ async fn a_full_shop_turns_buyers_away_at_once() {
 
 #[test(stores)]
 async fn a_timed_out_request_leaves_the_queue() {
-    let service = start(|arguments| arguments.time_limit = Duration::from_millis(50)).await;
+    let service = start(|arguments| arguments.request_timeout = Duration::from_millis(50)).await;
     let guard = service
         .keeper()
         .fair_mutex("lock:ticket:fair")

@@ -35,7 +35,7 @@ async fn pay(State((keeper, paid)): State<(Keeper, Paid)>, Path(order): Path<u64
 
     payment.await.unwrap_or_else(|error: lockkeeper::Error| {
         eprintln!("{error}");
-        if error.is_contention() {
+        if error.is_busy() {
             (StatusCode::TOO_MANY_REQUESTS, "the order is busy\n")
         } else if error.is_lost() {
             (StatusCode::INTERNAL_SERVER_ERROR, "the payment may be incomplete\n")

@@ -106,7 +106,7 @@ async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
 
 #[test(stores, multi_thread)]
 async fn a_variable_that_names_a_server_is_followed_or_refused() {
-    let url = with_parameters(&PostgresServer::shared().await.fresh_url(), "connect-limit=20s");
+    let url = with_parameters(&PostgresServer::shared().await.fresh_url(), "connect-timeout=20s");
     let list = |url: &str, variables: &[(&str, &str)]| {
         let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
         program

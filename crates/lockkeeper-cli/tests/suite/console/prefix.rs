@@ -41,7 +41,7 @@ async fn confine(url: &str, servers: &[&RedisServer]) -> String {
 
 /// Acquires each object, lets a second keeper wait for it, and releases it. The server logs what it forbids.
 async fn use_every_object(url: &str, start: &str) {
-    let url = with_parameters(url, "connect-limit=20s");
+    let url = with_parameters(url, "connect-timeout=20s");
     let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).expect("a server");
     let name = |object: &str| format!("{start}:{object}");
     let wait = Duration::from_millis(200);

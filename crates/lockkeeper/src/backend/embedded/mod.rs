@@ -27,7 +27,7 @@ use crate::base::lock;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
-    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Lane, Listing, Operation,
+    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, ConnectionKind, Listing, Operation,
     Outcome, ProcessFuture, ProcessList, ProcessRequest, Renew, Reply, SignalChange, SignalTable, Step, StepError,
     StepFuture, Subscription, Target, Topic, TypedStep,
 };
@@ -234,7 +234,7 @@ impl Engine for EmbeddedEngine {
     }
 
     /// Answers at the first poll; the limit cannot be reached.
-    fn perform(&self, _lane: Lane, step: Step, _limit: Duration) -> StepFuture<'_> {
+    fn perform(&self, _connection_kind: ConnectionKind, step: Step, _limit: Duration) -> StepFuture<'_> {
         Box::pin(async move { self.perform_now(step) })
     }
 

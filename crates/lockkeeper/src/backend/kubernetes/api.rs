@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::config::KubernetesConfig;
 use super::lease::{LeaseObject, LeaseWrite, UnusableLease, holder_of};
 use crate::base::clock::{AtomicMoment, Clock, Moment, unix_time};
-use crate::base::limits::ReplyPace;
+use crate::base::timeouts::ReplyPace;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Refusal};
 
@@ -154,8 +154,8 @@ impl ApiClient {
     ///
     /// After a lost reply, a renewal needs three requests: a write that conflicts, a read, and another write. If they
     /// had to share the time for one, a slow server would end the term. So each gets `limit`, or more after a slow reply.
-    pub(super) fn background_timeout(&self, limit: Duration, lease: Duration) -> StepTimeout {
-        StepTimeout::total(Duration::MAX).each_at_most(self.pace.limit(limit, lease))
+    pub(super) fn background_timeout(&self, timeout: Duration, lease: Duration) -> StepTimeout {
+        StepTimeout::total(Duration::MAX).each_at_most(self.pace.timeout(timeout, lease))
     }
 
     /// Returns the server's version, such as `v1.34.3`, or `None` if this account may not read it.

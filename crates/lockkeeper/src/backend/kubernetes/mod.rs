@@ -43,7 +43,7 @@ use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::base::task::join_all;
 use crate::engine::{
-    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Lane, Listing, Renew, Reply, SignalTable,
+    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, ConnectionKind, Listing, Renew, Reply, SignalTable,
     Step, StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, InvalidInput};
@@ -83,7 +83,7 @@ impl KubernetesEngine {
         clock: Arc<dyn Clock>,
         keeper: Handle,
     ) -> Arc<Self> {
-        let response_timeout = config.options.response_limit;
+        let response_timeout = config.options.response_timeout;
         let client = Arc::new_cyclic(|client: &Weak<LeaseClient>| {
             let client = Weak::clone(client);
             let watch = move |channel: Arc<Channel>| {
@@ -108,7 +108,7 @@ impl KubernetesEngine {
         Arc::new(Self {
             client,
             keeper,
-            connect_timeout: config.options.round_trip_limit(),
+            connect_timeout: config.options.round_trip_timeout(),
             next_renewal_group: AtomicU16::new(0),
         })
     }
@@ -128,12 +128,12 @@ impl Engine for KubernetesEngine {
         })
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
         let client = Arc::clone(&self.client);
         let work = async move {
-            let timeout = match lane {
-                Lane::Foreground => StepTimeout::total(limit),
-                Lane::Background => client.api.background_timeout(limit, step.lease().min(DEFAULT_LEASE)),
+            let timeout = match connection_kind {
+                ConnectionKind::Foreground => StepTimeout::total(timeout),
+                ConnectionKind::Background => client.api.background_timeout(timeout, step.lease().min(DEFAULT_LEASE)),
             };
             let sent = client.now();
             Ok(Answer::new(client.perform(&step, timeout).await?, sent, 0))
@@ -141,10 +141,10 @@ impl Engine for KubernetesEngine {
         Box::pin(async move { request_on(&self.keeper, work).await })
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, _: &'a Pattern, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, _: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let (client, position) = (Arc::clone(&self.client), cursor.position::<String>());
         request_on(&self.keeper, async move {
-            let (names, next) = client.api.list_held(&position, StepTimeout::total(limit)).await?;
+            let (names, next) = client.api.list_held(&position, StepTimeout::total(timeout)).await?;
             Ok((names, next.map(Cursor::at)))
         })
     }

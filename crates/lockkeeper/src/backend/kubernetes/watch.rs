@@ -16,7 +16,7 @@ use super::LeaseClient;
 use super::api::{MAX_REPLY_BYTES, WATCH_DURATION};
 use super::lease::LeaseObject;
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::engine::{Channel, StepError};
 
 impl LeaseClient {

@@ -22,7 +22,7 @@ use crate::error::{NodeOutcome, Refusal};
 const UNDECIDED_GRACE: Duration = Duration::from_millis(10);
 
 /// Minimum wait for slow nodes once the refusal is certain. Their replies may make a clean-up unnecessary.
-const REFUSED_GRACE: Duration = Duration::from_millis(2);
+const BUSY_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
 struct FirstRound {
@@ -97,7 +97,7 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
         }
         if replied >= majority {
             let is_refused = grants.count() + broadcast.pending() < majority;
-            broadcast.limit_wait(if is_refused { REFUSED_GRACE } else { UNDECIDED_GRACE });
+            broadcast.limit_wait(if is_refused { BUSY_GRACE } else { UNDECIDED_GRACE });
         }
     }
     if grants.count() + refusals.len() >= majority {

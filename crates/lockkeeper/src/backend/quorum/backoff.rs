@@ -25,10 +25,10 @@ const MIN_SWEEP_SIZE: usize = 1_024;
 
 /// The recent refusals of each name.
 #[derive(Default)]
-pub(super) struct ContentionBackoff(Mutex<HashMap<Name, RefusalStreak>>);
+pub(super) struct ContentionBackoff(Mutex<HashMap<Name, BusyStreak>>);
 
 #[derive(Default)]
-struct RefusalStreak {
+struct BusyStreak {
     /// Attempts that no node granted.
     unanimous: u32,
     /// Consecutive attempts that a minority granted.
@@ -39,14 +39,14 @@ struct RefusalStreak {
 impl ContentionBackoff {
     /// Counts a refusal and returns the pause before the next attempt. `is_split` means that a minority granted.
     pub(super) fn next_pause_ms(&self, name: &Name, is_split: bool, now: Moment) -> u64 {
-        let is_recent = |streak: &RefusalStreak| streak.last.is_some_and(|last| now.since(last) < RESET_AFTER);
+        let is_recent = |streak: &BusyStreak| streak.last.is_some_and(|last| now.since(last) < RESET_AFTER);
         let mut names = lock(&self.0);
         if names.len() >= MIN_SWEEP_SIZE {
             names.retain(|_, streak| is_recent(streak));
         }
         let streak = names.entry(name.clone()).or_default();
         if !is_recent(streak) {
-            *streak = RefusalStreak::default();
+            *streak = BusyStreak::default();
         }
         streak.last = Some(now);
         streak.split = if is_split { streak.split + 1 } else { 0 };

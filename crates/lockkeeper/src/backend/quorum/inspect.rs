@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::broadcast::Broadcast;
 use super::{CONNECT_GRACE, Quorum, QuorumCall};
 use crate::backend::recipes::may_be_data;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
 
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
@@ -43,11 +43,11 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
 pub(super) async fn processes(
     quorum: Arc<Quorum>,
     request: ProcessRequest,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<ProcessList, StepError> {
     let mut broadcast = Broadcast::new();
     for (index, node) in quorum.nodes.iter().cloned().enumerate() {
-        broadcast.send(index, async move { node.engine.processes(request, limit).await });
+        broadcast.send(index, async move { node.engine.processes(request, timeout).await });
     }
     let grace = match request {
         ProcessRequest::Record(_) => CONNECT_GRACE,

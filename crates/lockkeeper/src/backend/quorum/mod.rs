@@ -40,7 +40,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
 use crate::connect::url::invalid;
 use crate::engine::{
-    Answer, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
+    Answer, Cursor, Engine, ConnectionKind, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
     StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
@@ -80,7 +80,7 @@ struct Quorum {
 #[derive(Clone)]
 struct QuorumCall {
     quorum: Arc<Quorum>,
-    lane: Lane,
+    connection_kind: ConnectionKind,
     /// When the step began. Deadlines count from here.
     sent: Moment,
     /// When the step times out.
@@ -159,7 +159,7 @@ impl QuorumCall {
     async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
         let engine = &self.quorum.nodes[node].engine;
         engine
-            .perform(self.lane, step, self.until.saturating_duration_since(Instant::now()))
+            .perform(self.connection_kind, step, self.until.saturating_duration_since(Instant::now()))
             .await
     }
 
@@ -177,16 +177,16 @@ impl QuorumCall {
 
 fn perform(
     quorum: Arc<Quorum>,
-    lane: Lane,
+    connection_kind: ConnectionKind,
     step: Step,
-    limit: Duration,
+    timeout: Duration,
 ) -> BoxFuture<'static, Result<Answer, StepError>> {
     Box::pin(async move {
         let call = QuorumCall {
             sent: Moment::of(&*quorum.clock),
-            until: Instant::now() + limit,
+            until: Instant::now() + timeout,
             quorum,
-            lane,
+            connection_kind,
         };
         let mut open_for = None;
         let mut outvotes_leftovers = false;
@@ -231,17 +231,17 @@ impl Engine for QuorumEngine {
         })
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        let work = perform(Arc::clone(&self.quorum), lane, step, limit);
+    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+        let work = perform(Arc::clone(&self.quorum), connection_kind, step, timeout);
         Box::pin(on_any_runtime(&self.quorum.keeper, work))
     }
 
     /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
             let Quorum { nodes, majority, .. } = &*self.quorum;
-            let page = nodes[at.server].engine.list(Cursor::at(at.clone()), pattern, limit);
+            let page = nodes[at.server].engine.list(Cursor::at(at.clone()), pattern, timeout);
             let (names, next) = match page.await {
                 Err(error) if error.is_unanswered() && at.skipped + 1 < *majority => {
                     at.skipped += 1;
@@ -253,8 +253,8 @@ impl Engine for QuorumEngine {
         })
     }
 
-    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
-        let work = inspect::processes(Arc::clone(&self.quorum), request, limit);
+    fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
+        let work = inspect::processes(Arc::clone(&self.quorum), request, timeout);
         request_on(&self.quorum.keeper, work)
     }
 

@@ -10,7 +10,7 @@ use super::QuorumCall;
 use crate::backend::redis::uptime::ServerRun;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::{Clock, Moment};
-use crate::engine::{Cause, Engine, Lane, StepError, Subscription};
+use crate::engine::{Cause, Engine, ConnectionKind, StepError, Subscription};
 
 /// What a quorum needs from the engine of one node, besides its steps.
 pub(crate) trait NodeEngine: Engine {
@@ -18,7 +18,7 @@ pub(crate) trait NodeEngine: Engine {
     fn reach(&self) -> BoxFuture<'_, Result<(), StepError>>;
 
     /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
-    fn run(&self, lane: Lane, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
+    fn run(&self, connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
 
     /// Returns the server's run as of the latest connection, or `None` if there was none or restarts are not tracked.
     fn known_run(&self) -> Result<Option<ServerRun>, StepError>;
@@ -32,8 +32,8 @@ impl NodeEngine for RedisEngine {
         Self::reach(self)
     }
 
-    fn run(&self, lane: Lane, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
-        Box::pin(Self::run(self, lane, until))
+    fn run(&self, connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+        Box::pin(Self::run(self, connection_kind, until))
     }
 
     fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
@@ -72,7 +72,7 @@ impl QuorumNode {
     /// # Errors
     /// [`Cause::Quarantined`] if the node restarted recently and may have lost locks; errors of connecting.
     pub(super) async fn check_uptime(&self, call: &QuorumCall) -> Result<Option<u64>, StepError> {
-        let Some(run) = self.engine.run(call.lane, call.until).await? else {
+        let Some(run) = self.engine.run(call.connection_kind, call.until).await? else {
             return Ok(None);
         };
         let uptime = run.up_for(Moment::of(&*call.quorum.clock));

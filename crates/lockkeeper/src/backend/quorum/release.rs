@@ -11,7 +11,7 @@ use super::QuorumCall;
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{ForceRelease, Release, Released, Reply, StepError, TypedStep};
 use crate::error::NodeOutcome;
 

@@ -10,7 +10,7 @@ use super::acquire::acquire_on_node;
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
-use crate::base::limits::RESPONSE_LIMIT;
+use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::base::task;
 use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
 use crate::error::NodeOutcome;
@@ -110,7 +110,7 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
 async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indices: Vec<usize>) {
     for index in indices {
         let (entry, state) = &batch[index];
-        call.until = Instant::now() + RESPONSE_LIMIT;
+        call.until = Instant::now() + RESPONSE_TIMEOUT;
         let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
         let acquired = acquire_on_node(&call, node, step, state).await;
         if let Ok(Acquired::Granted { .. }) = acquired {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Quorum;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Cause, NoQuorum, StepError, no_reply};
 use crate::error::{Effect, NodeOutcome, Refusal};
 

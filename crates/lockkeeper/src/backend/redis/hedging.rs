@@ -25,7 +25,7 @@ use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
 use super::{inspect, renewal, steps};
-use crate::base::limits::{NO_REPLY_AFTER, hedge_delay};
+use crate::base::timeouts::{NO_REPLY_AFTER, hedge_delay};
 use crate::connect::Race;
 use crate::engine::{Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, Released, Reply, Step, StepError};
 
@@ -36,7 +36,7 @@ pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     confirming: Option<&ConfirmingPool>,
     step: &Step,
-    limit: Duration,
+    timeout: Duration,
 ) -> HedgeResult {
     let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(step)?)));
     let mut sent = Instant::now();
@@ -44,8 +44,8 @@ pub(super) async fn perform(
         step,
         reconnecting,
         confirming,
-        delay: delay_of(step, limit, confirming.is_some()),
-        until: sent + limit,
+        delay: delay_of(step, timeout, confirming.is_some()),
+        until: sent + timeout,
     };
     let connection = if let (None, Some(connection)) = (confirming, reconnecting.current()) {
         StepConnection::Shared(Checkout::new(reconnecting, connection))
@@ -63,14 +63,14 @@ pub(super) async fn perform(
 }
 
 /// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
-fn delay_of(step: &Step, limit: Duration, is_confirmed: bool) -> Duration {
+fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
     let useful = match step {
-        Step::Acquire(acquire) => limit.min(Duration::from_millis(acquire.lease)),
+        Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
         // A second request could release a lock that another owner acquired in between.
-        Step::ForceRelease(_) => return limit,
+        Step::ForceRelease(_) => return timeout,
         // A second request would report that another participant broke the round.
-        Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return limit,
-        _ => limit,
+        Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return timeout,
+        _ => timeout,
     };
     // A confirmed reply waits for the replicas, and nothing else uses its connection meanwhile.
     if is_confirmed {
@@ -112,11 +112,11 @@ impl<'a> HedgedStep<'a> {
         before: ReplyCount,
         sent: Instant,
     ) -> HedgeResult {
-        let limit = self.until.saturating_duration_since(Instant::now());
+        let timeout = self.until.saturating_duration_since(Instant::now());
         let race = Race {
             stagger: Duration::ZERO,
-            repeat_after: self.delay.max(limit / 4),
-            limit,
+            repeat_after: self.delay.max(timeout / 4),
+            timeout,
         };
         let latest_id = AtomicU64::new(before.0);
         let mut first = Some(first.map(Ok).boxed());

@@ -68,7 +68,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::spawn;
 use crate::engine::{
-    Cause, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, SignalTable,
+    Cause, Cursor, Engine, ConnectionKind, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, SignalTable,
     Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::{Error, Refusal};
@@ -137,8 +137,8 @@ impl RedisEngine {
     /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
     pub(crate) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
         let background = Arc::clone(&self.background);
-        let limit = self.server.config.options.connect_limit;
-        self.on_keeper(async move { background.connection(Instant::now() + limit * 2).await.map(drop) })
+        let timeout = self.server.config.options.connect_timeout;
+        self.on_keeper(async move { background.connection(Instant::now() + timeout * 2).await.map(drop) })
     }
 
     /// Runs `work` on the keeper's runtime, which always has timers and I/O.
@@ -150,10 +150,10 @@ impl RedisEngine {
     }
 
     /// Chooses the connection for a call. Returns `None` if the caller is not on a tokio runtime.
-    fn choose(&self, lane: Lane) -> Option<Arc<ReconnectingConnection>> {
+    fn choose(&self, connection_kind: ConnectionKind) -> Option<Arc<ReconnectingConnection>> {
         let runtime = Handle::try_current().ok()?;
         let id = runtime.id();
-        if lane == Lane::Background || id == self.background.runtime.id() {
+        if connection_kind == ConnectionKind::Background || id == self.background.runtime.id() {
             return Some(Arc::clone(&self.background));
         }
         let find = |all: &[Arc<ReconnectingConnection>]| all.iter().find(|one| one.runtime.id() == id).cloned();
@@ -170,8 +170,8 @@ impl RedisEngine {
     }
 
     /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
-    pub(crate) async fn run(&self, lane: Lane, until: Instant) -> Result<Option<ServerRun>, StepError> {
-        let chosen = self.choose(lane);
+    pub(crate) async fn run(&self, connection_kind: ConnectionKind, until: Instant) -> Result<Option<ServerRun>, StepError> {
+        let chosen = self.choose(connection_kind);
         chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
         self.known_run()
     }
@@ -184,18 +184,18 @@ impl RedisEngine {
     /// Refuses `replicas=` if the address stands for several servers, because `WAIT` would ask only one of them.
     ///
     /// A probe that fails proves nothing, so the next acquire repeats it.
-    async fn check_not_sharded(&self, limit: Duration) -> Result<(), StepError> {
+    async fn check_not_sharded(&self, timeout: Duration) -> Result<(), StepError> {
         if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
         }
         let config = &self.server.config;
         let background = Arc::clone(&self.background);
         let sharding = self.on_keeper(async move {
-            let until = Instant::now() + limit;
+            let until = Instant::now() + timeout;
             let connection = background.connection(until).await?;
             Ok(timeout_at(until, connection.probe()).await)
         });
-        let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), limit));
+        let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), timeout));
         if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {
             self.needs_sharding_check.store(false, Ordering::Relaxed);
             return Ok(());
@@ -213,7 +213,7 @@ impl RedisEngine {
         spawn(&self.background.runtime, async move {
             let mut command = ::redis::cmd("CONFIG");
             command.arg("GET").arg("min-replicas-*");
-            let until = Instant::now() + server.config.options.response_limit;
+            let until = Instant::now() + server.config.options.response_timeout;
             // A user without permission for `CONFIG GET` gets no warning.
             if let Ok(connection) = background.connection(until).await
                 && let Ok(reply) = connection.request(&command, until).await
@@ -265,9 +265,9 @@ impl Engine for RedisEngine {
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.reach().await.map_err(connecting_error)?;
-            let limit = self.server.config.options.response_limit;
+            let timeout = self.server.config.options.response_timeout;
             // A server that refuses writes may still be inspected, so only a proxy or a silence fails the connecting.
-            if let Err(error) = self.check_not_sharded(limit).await
+            if let Err(error) = self.check_not_sharded(timeout).await
                 && (self.server.is_spread() || !matches!(error.cause, Cause::Refused(..)))
             {
                 return Err(connecting_error(error));
@@ -279,21 +279,21 @@ impl Engine for RedisEngine {
         })
     }
 
-    fn perform(&self, lane: Lane, step: Step, mut limit: Duration) -> StepFuture<'_> {
+    fn perform(&self, connection_kind: ConnectionKind, step: Step, mut timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move {
             // A lazy keeper is in use before it is ready, and even if it never will be.
             if matches!(step, Step::Acquire(_)) && self.needs_sharding_check.load(Ordering::Relaxed) {
                 let began = Instant::now();
-                Box::pin(self.check_not_sharded(limit)).await?;
-                limit = limit.saturating_sub(began.elapsed());
+                Box::pin(self.check_not_sharded(timeout)).await?;
+                timeout = timeout.saturating_sub(began.elapsed());
             }
-            let mut answer = if let Some(connection) = self.choose(lane) {
-                perform(&connection, self.confirming.as_deref(), &step, limit).await
+            let mut answer = if let Some(connection) = self.choose(connection_kind) {
+                perform(&connection, self.confirming.as_deref(), &step, timeout).await
             } else {
                 let background = Arc::clone(&self.background);
                 let confirming = self.confirming.clone();
                 let step = step.clone();
-                self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
+                self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, timeout).await })
                     .await
             }?;
             if let Step::Release(release) = &step {
@@ -303,25 +303,25 @@ impl Engine for RedisEngine {
         })
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let position = cursor.position();
         Box::pin(async move {
-            if let Some(connection) = self.choose(Lane::Foreground) {
-                return listing::list(&connection, position, pattern, Instant::now() + limit).await;
+            if let Some(connection) = self.choose(ConnectionKind::Foreground) {
+                return listing::list(&connection, position, pattern, Instant::now() + timeout).await;
             }
             let background = Arc::clone(&self.background);
             let pattern = pattern.clone();
-            self.on_keeper(async move { listing::list(&background, position, &pattern, Instant::now() + limit).await })
+            self.on_keeper(async move { listing::list(&background, position, &pattern, Instant::now() + timeout).await })
                 .await
         })
     }
 
-    fn peek<'a>(&'a self, _: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let commands = Vec::from_iter(batch.iter().map(|name| ::redis::Cmd::pttl(name.stored())));
             let background = Arc::clone(&self.background);
             self.on_keeper(async move {
-                let until = Instant::now() + limit;
+                let until = Instant::now() + timeout;
                 let connection = background.connection(until).await?;
                 let replies = try_join_all(commands.iter().map(|command| connection.request(command, until))).await?;
                 let found = |left| (left != ::redis::Value::Int(-2)).then(|| Occupied::until(reply::time_left(&left)));
@@ -330,13 +330,13 @@ impl Engine for RedisEngine {
         })
     }
 
-    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+    fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
         // An inspection has just proven this connection alive, and a long client list here delays no renewal.
-        if let Some(connection) = self.choose(Lane::Foreground) {
-            return Box::pin(async move { process::perform(&connection, request, Instant::now() + limit).await });
+        if let Some(connection) = self.choose(ConnectionKind::Foreground) {
+            return Box::pin(async move { process::perform(&connection, request, Instant::now() + timeout).await });
         }
         let background = Arc::clone(&self.background);
-        self.on_keeper(async move { process::perform(&background, request, Instant::now() + limit).await })
+        self.on_keeper(async move { process::perform(&background, request, Instant::now() + timeout).await })
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {

@@ -11,7 +11,7 @@ use super::endpoint::Endpoint;
 use super::sentinel::Sentinels;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
-use crate::base::limits::ReplyPace;
+use crate::base::timeouts::ReplyPace;
 use crate::engine::StepError;
 
 /// A logical server: a fixed address, or the current master of a Sentinel deployment.

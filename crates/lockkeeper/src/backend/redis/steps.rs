@@ -24,10 +24,10 @@ impl Window {
     /// The window of a request whose caller stops waiting at `until`.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
-        let limit = u64::try_from(left.as_micros()).unwrap_or(0);
+        let timeout = u64::try_from(left.as_micros()).unwrap_or(0);
         Self {
-            use_by: connection.offset.server_time(sent).saturating_add(limit),
-            limit,
+            use_by: connection.offset.server_time(sent).saturating_add(timeout),
+            timeout,
         }
     }
 }
@@ -101,9 +101,9 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
     (config.replicas > 0).then(|| {
         let left = until.saturating_duration_since(Instant::now());
-        let limit = (config.options.response_limit / 2).min(left - left / 8);
+        let timeout = (config.options.response_timeout / 2).min(left - left / 8);
         // A timeout of 0 would wait forever.
-        let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
+        let limit_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         let mut command = redis::cmd("WAIT");
         command.arg(config.replicas).arg(limit_ms);
         command

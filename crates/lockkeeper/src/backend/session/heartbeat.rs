@@ -7,7 +7,7 @@ use super::pool::SessionSlot;
 use super::store::Session;
 use super::sweep::FIRST_SWEEP_DELAY;
 use crate::base::clock::Moment;
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::engine::SessionProof;
 
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.

@@ -45,7 +45,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 
 use self::config::SessionConfig;
 use self::contender::{ContenderHandle, ContenderStep, LeaseEnd, MAX_HOLDER_CHECKS, ReplySender};
@@ -57,7 +57,7 @@ use self::sweep::SweepState;
 use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
-use crate::base::limits::MIN_POLL_PAUSE;
+use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::base::lock;
 use crate::base::name::{MARK_SUFFIX, Name, check_unreserved};
 use crate::base::owner::Owner;
@@ -67,7 +67,7 @@ use crate::base::random::HashMap;
 use crate::base::task;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Channel, Cursor, Engine, JOB, Lane, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
+    Acquire, Acquired, Answer, Channel, Cursor, Engine, JOB, ConnectionKind, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
     ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture,
     Subscription, Support, Target, Topic, peek_in_batches,
 };
@@ -160,10 +160,10 @@ impl SessionEngine {
     }
 
     /// Waits for a reply, at most for `limit`. The caller needs no runtime.
-    fn within<'a, T: 'a>(&'a self, limit: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
+    fn within<'a, T: 'a>(&'a self, timeout: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
         let _context = self.runtime.enter();
-        let no_reply = move |_| Err(StepError::no_answer(self.config.servers(), limit));
-        timeout(limit, reply).unwrap_or_else(no_reply).boxed()
+        let no_reply = move |_| Err(StepError::no_answer(self.config.servers(), timeout));
+        time::timeout(timeout, reply).unwrap_or_else(no_reply).boxed()
     }
 
     /// Sends a step to the contender of an owner id, if it has one for that name.
@@ -206,9 +206,9 @@ impl SessionEngine {
         result
     }
 
-    async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
+    async fn renew(&self, step: Renew, connection_kind: ConnectionKind, timeout: Duration) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
-        if lane == Lane::Background {
+        if connection_kind == ConnectionKind::Background {
             let (key, until) = ((step.target.name.clone(), step.owner), self.now().plus(lease));
             let renewed = lock(&self.contenders)
                 .get(&key)
@@ -217,7 +217,7 @@ impl SessionEngine {
         }
         let renew = |reply| ContenderStep::Renew(lease, reply);
         match self.send(&step.target, &step.owner, renew) {
-            Some(reply) => self.within(limit, reply).await,
+            Some(reply) => self.within(timeout, reply).await,
             None => Ok(Renewed::Gone),
         }
     }
@@ -234,15 +234,15 @@ impl SessionEngine {
     }
 
     /// Each contender finishes its requests before it releases, so an answered release is always final.
-    async fn answer(&self, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+    async fn answer(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> Result<Answer, StepError> {
         let sent = self.now();
         let reply = match step {
             Step::Renew(holds) => {
-                let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
+                let replies = holds.into_iter().map(|hold| self.renew(hold, connection_kind, timeout));
                 return Ok(Answer::new(Reply::Renewed(join_all(replies).await), sent, 0));
             }
             Step::Acquire(step) => {
-                let (acquired, stamp) = self.within(limit, self.acquire(step).boxed()).await?;
+                let (acquired, stamp) = self.within(timeout, self.acquire(step).boxed()).await?;
                 return Ok(Answer::new(Reply::Acquired(acquired), sent, stamp));
             }
             // All entries have ended with their sessions. After an error, the release would be retried for a lease.
@@ -262,7 +262,7 @@ impl SessionEngine {
             }
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
-        let reply = self.within(limit, reply).await?;
+        let reply = self.within(timeout, reply).await?;
         // A contender notes its own replies, because it answers some steps without one. An inspection proves nothing,
         // because a store that cannot commit may still answer it.
         if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
@@ -313,11 +313,11 @@ impl Engine for SessionEngine {
         self.expects_opening(lease).then(open)
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        self.answer(lane, step, limit).boxed()
+    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+        self.answer(connection_kind, step, timeout).boxed()
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let literal_start = pattern.as_str().split(['*', '?', '[', '\\']).next();
         let prefix = literal_start.unwrap_or_default().to_owned();
         let page = self.start(async move |engine| {
@@ -329,24 +329,24 @@ impl Engine for SessionEngine {
             names.retain(|name| check_unreserved(name).is_ok());
             Ok((names, next))
         });
-        self.within(limit, page)
+        self.within(timeout, page)
     }
 
-    fn peek<'a>(&'a self, lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let batch = batch.to_vec();
-            let may_lag = lane == Lane::Background;
+            let may_lag = connection_kind == ConnectionKind::Background;
             let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
-            (self.within(limit, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
+            (self.within(timeout, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
         })
     }
 
-    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+    fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });
         };
         let list = self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await);
-        self.within(limit, list)
+        self.within(timeout, list)
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {

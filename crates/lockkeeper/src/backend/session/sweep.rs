@@ -30,7 +30,7 @@ const PAUSE_PER_ROUND: Duration = Duration::from_millis(80);
 const MAX_FRUITLESS_VISITS: usize = 100;
 
 /// The longest time by which a sweep delays the closing of a keeper. It needs about four round trips.
-const EXIT_SWEEP_LIMIT: Duration = Duration::from_millis(250);
+const EXIT_SWEEP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How many names a closing keeper lists on average, on a store without pages.
 const NAMES_PER_EXIT: usize = 1_000;
@@ -72,7 +72,7 @@ impl SessionEngine {
     pub(super) async fn sweep_before_exit(&self) {
         let SweepState { writes, last_name, .. } = take(&mut *lock(&self.sweep_state));
         if let (1.., Some(name), Some(session)) = (writes, last_name, self.open_sessions().pop()) {
-            drop(timeout(EXIT_SWEEP_LIMIT, sweep_around(&*session, &name, writes)).await);
+            drop(timeout(EXIT_SWEEP_TIMEOUT, sweep_around(&*session, &name, writes)).await);
         }
     }
 
@@ -196,7 +196,7 @@ mod tests {
         let created = paths.iter().map(|path| client.create(path, &[], &options));
         try_join_all(created).await.unwrap();
 
-        let url = with_parameters(&(server.url_of(&[address]) + &root), "connect-limit=30s");
+        let url = with_parameters(&(server.url_of(&[address]) + &root), "connect-timeout=30s");
         let config = SessionConfig::from_url(&url, &UrlSyntax::ZOOKEEPER).unwrap();
         let driver = Arc::new(ZooKeeperEnsemble::new(&config, Arc::new(SystemClock)).unwrap());
         let session = Arc::clone(&driver).open(HOUR).await.unwrap();

@@ -77,11 +77,11 @@ mod tests {
 
     #[test]
     fn a_url_has_members_a_login_a_root_and_parameters() {
-        let url = "ETCDS://shop:p%40s,s+@a,b:1,[::1]/my%20locks/x/?connect-limit=5s&tls-ca=/ca";
+        let url = "ETCDS://shop:p%40s,s+@a,b:1,[::1]/my%20locks/x/?connect-timeout=5s&tls-ca=/ca";
         let config = SessionConfig::from_url(url, &UrlSyntax::ETCD).unwrap();
         assert_eq!(config.servers(), "a:2379,b:1,[::1]:2379");
         assert_eq!(
-            (&*config.root, config.options.connect_limit.as_secs()),
+            (&*config.root, config.options.connect_timeout.as_secs()),
             ("/my locks/x", 5)
         );
         assert_eq!(config.options.tls.unwrap().ca, Some("/ca".into()));
@@ -111,7 +111,7 @@ mod tests {
             ("etcd://a/hunter2/..", "path"),
             ("etcd://a?election=latch", "unknown parameter"),
             ("etcd://a?tls-ca=hunter2", "etcds://"),
-            ("etcd://a?connect-limit=hunter2", "unit"),
+            ("etcd://a?connect-timeout=hunter2", "unit"),
             ("etcd://u@a?require-auth=true", "no credentials"),
         ] {
             let checked = SessionConfig::from_url(url, &UrlSyntax::ETCD).and_then(|config| config.check());

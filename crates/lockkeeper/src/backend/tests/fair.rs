@@ -15,7 +15,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Engine, FAIR_MUTEX, ForceRelease, Inspect, Inspection, Lane, Notice, Release, Released,
+    Acquire, Acquired, Engine, FAIR_MUTEX, ForceRelease, Inspect, Inspection, ConnectionKind, Notice, Release, Released,
     Subscription, Target, Topic, TypedStep, Waiting,
 };
 
@@ -50,8 +50,8 @@ impl FairQueueStage {
     }
 
     async fn perform<S: TypedStep>(&self, step: S) -> S::Reply {
-        let limit = Duration::from_secs(2);
-        self.engine.ask(Lane::Foreground, step, limit).await.unwrap().reply
+        let timeout = Duration::from_secs(2);
+        self.engine.ask(ConnectionKind::Foreground, step, timeout).await.unwrap().reply
     }
 
     async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {

@@ -91,10 +91,10 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
 pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
     let ServerFacts { settings, info, .. } = facts;
     let policy = settings.text("maxmemory-policy").or(info.text("maxmemory_policy"));
-    let limit = info.number("maxmemory").filter(|limit| *limit > 0);
+    let timeout = info.number("maxmemory").filter(|timeout| *timeout > 0);
     if let Some(policy) = policy.filter(|policy| *policy != "noeviction") {
         let found = format!("the server evicts keys (maxmemory-policy {policy})");
-        let finding = if limit.is_some() {
+        let finding = if timeout.is_some() {
             out.add(Serious, "eviction", &found)
                 .why("When memory runs short, held locks are evicted. They have a TTL, so every policy affects them.")
         } else {
@@ -104,11 +104,11 @@ pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
         finding
             .remedy("Set maxmemory-policy noeviction, or follow the guide on moving locks to a server of their own.");
     }
-    if let (Some(limit), Some(used)) = (limit, info.number("used_memory"))
-        && used > limit / 10 * 9
+    if let (Some(timeout), Some(used)) = (timeout, info.number("used_memory"))
+        && used > timeout / 10 * 9
     {
-        let found = format!("the server uses {used} of {limit} bytes of memory");
-        out.add(if used >= limit { Serious } else { Warning }, "memory", &found)
+        let found = format!("the server uses {used} of {timeout} bytes of memory");
+        out.add(if used >= timeout { Serious } else { Warning }, "memory", &found)
             .why("A full server grants no new locks. Renewal and release still work.")
             .remedy("Raise maxmemory, or find out what uses the memory.");
     }

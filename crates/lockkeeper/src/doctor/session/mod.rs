@@ -76,7 +76,7 @@ async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, Step
             .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
             .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
     }
-    let read = |id| engine.processes(ProcessRequest::Read(id), engine.config.options.response_limit);
+    let read = |id| engine.processes(ProcessRequest::Read(id), engine.config.options.response_timeout);
     if let Some(id) = engine.recorded_process
         && read(id).await.unwrap_or_default().records.is_empty()
     {

@@ -24,7 +24,7 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
     let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
     let reading = HostSearch {
-        limit: config.options.response_limit,
+        timeout: config.options.response_timeout,
         ..HostSearch::of(&config.members)
     };
     let (servers, status) = join(alone.read_node("/zookeeper/config"), reading.run(read)).await;

@@ -12,10 +12,10 @@ use super::{ManualTime, upgraded};
 use crate::service::parking::check_may_block;
 
 /// How long the clock waits for busy tasks, in real time.
-const BUSY_LIMIT: Duration = Duration::from_secs(2);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for the rest of an advance that has reached [`BUSY_LIMIT`].
-const REPEATED_BUSY_LIMIT: Duration = Duration::from_millis(1);
+/// The same for the rest of an advance that has reached [`BUSY_TIMEOUT`].
+const REPEATED_BUSY_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The pause between two checks while another thread is busy.
 const BUSY_PAUSE: Duration = Duration::from_micros(20);
@@ -31,7 +31,7 @@ pub(super) struct IdleWait<'a> {
     time: &'a ManualTime,
     /// The runtime of the advancing future. `None` in a blocking call.
     own: Option<Handle>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 impl<'a> IdleWait<'a> {
@@ -39,7 +39,7 @@ impl<'a> IdleWait<'a> {
         Self {
             time,
             own: check_may_block().is_err().then(Handle::current),
-            limit: BUSY_LIMIT,
+            timeout: BUSY_TIMEOUT,
         }
     }
 
@@ -52,10 +52,10 @@ impl<'a> IdleWait<'a> {
             let activity = self.activity();
             if activity.is_some() && activity == last {
                 quiet += 1;
-            } else if started.elapsed() < self.limit {
+            } else if started.elapsed() < self.timeout {
                 (last, quiet) = (activity, 0);
             } else {
-                self.limit = REPEATED_BUSY_LIMIT;
+                self.timeout = REPEATED_BUSY_TIMEOUT;
                 return;
             }
             if activity.is_none() {

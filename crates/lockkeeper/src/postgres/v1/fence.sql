@@ -23,23 +23,23 @@ BEGIN
 END $$;
 
 -- Fails with SQLSTATE LK001 if a transaction with a higher token has committed. Otherwise the name's row stays locked
--- until this transaction ends, and the server ends the connection if it is idle for `idle_limit_ms` before that.
-CREATE FUNCTION lockkeeper.fence(name text, token bigint, idle_limit_ms bigint DEFAULT 30000) RETURNS void
+-- until this transaction ends, and the server ends the connection if it is idle for `idle_timeout_ms` before that.
+CREATE FUNCTION lockkeeper.fence(name text, token bigint, idle_timeout_ms bigint DEFAULT 30000) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
-    idle_limit interval := current_setting('idle_in_transaction_session_timeout');
+    idle_timeout interval := current_setting('idle_in_transaction_session_timeout');
     is_current boolean;
 BEGIN
     IF (token BETWEEN 1 AND 9007199254740991) IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = format(
             '%s is not a fencing token, which lies between 1 and 2^53 - 1; pass the token of the exclusive lock "%s"',
             coalesce(token::text, 'NULL'), name);
-    ELSIF name IS NULL OR (idle_limit_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
+    ELSIF name IS NULL OR (idle_timeout_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, and an idle limit of at least 1 ms';
     END IF;
-    IF idle_limit = '0' OR idle_limit > idle_limit_ms * interval '1 ms' THEN
-        PERFORM set_config('idle_in_transaction_session_timeout', idle_limit_ms::text, true);
+    IF idle_timeout = '0' OR idle_timeout > idle_timeout_ms * interval '1 ms' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', idle_timeout_ms::text, true);
     END IF;
     INSERT INTO lockkeeper.fence AS stored VALUES (name, token)
     ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at

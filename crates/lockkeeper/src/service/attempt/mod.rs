@@ -15,10 +15,10 @@ use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
 use crate::base::lease::{DEFAULT_LEASE, Lease, Terms, whole_milliseconds};
-use crate::base::limits::{Patience, RETRY_WINDOW};
+use crate::base::timeouts::{RetryDeadline, RETRY_WINDOW};
 use crate::base::lock;
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, Lane, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice, SessionProof, Starving,
+    Acquire, Acquired, Busy, Cause, ConnectionKind, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice, SessionProof, Starving,
     StepError, Target, Waiting,
 };
 use crate::error::Effect;
@@ -37,7 +37,7 @@ const MAX_HANDOFF_GRACES: u32 = 3;
 pub(crate) struct Request {
     pub(crate) spec: HoldSpec,
     pub(crate) polling: Option<Polling>,
-    pub(crate) budget: Budget,
+    pub(crate) wait_timeout: WaitTimeout,
     /// Whether the caller is willing to wait, even if this request only tries. It then yields to other waiters.
     pub(crate) will_wait: bool,
 }
@@ -58,14 +58,14 @@ pub(crate) struct HoldSpec {
 
 /// How long a caller is willing to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Budget {
+pub(crate) enum WaitTimeout {
     /// Only for the reply to one attempt.
     Try,
     Within(Duration),
     Unlimited,
 }
 
-impl Budget {
+impl WaitTimeout {
     /// The budget of a waiting call with this time limit.
     pub(crate) const fn of_wait(wait: Option<Duration>) -> Self {
         match wait {
@@ -150,7 +150,7 @@ impl Attempt {
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };
         Self {
-            has_successor: request.budget != Budget::Try,
+            has_successor: request.wait_timeout != WaitTimeout::Try,
             ..Self::of_step(step, spec, handoff_time)
         }
     }
@@ -221,13 +221,13 @@ impl Attempt {
         self: &'a Arc<Self>,
         core: &'a Core,
         class: RequestClass,
-        mut patience: Patience,
+        mut retry_deadline: RetryDeadline,
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let name = &self.step.target.name;
             let server = core.server_of(name);
-            match core.turn(&server, name, class, &mut patience).await {
-                Ok(_slot) => self.run(core, Lane::Background, patience).await,
+            match core.turn(&server, name, class, &mut retry_deadline).await {
+                Ok(_slot) => self.run(core, ConnectionKind::Background, retry_deadline).await,
                 Err(failures) => AttemptOutcome::Failed(failures),
             }
         })
@@ -237,8 +237,8 @@ impl Attempt {
     pub(super) fn run<'a>(
         self: &'a Arc<Self>,
         core: &'a Core,
-        lane: Lane,
-        patience: Patience,
+        connection_kind: ConnectionKind,
+        retry_deadline: RetryDeadline,
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
@@ -246,14 +246,14 @@ impl Attempt {
             // The lease counts from the first request, so a grant must arrive before its first renewal is due.
             // A conversion goes on, because giving up would cost the old hold.
             if self.step.from.is_none() {
-                window = window.min((self.spec.terms.trusted() / 3).max(settings.response_limit));
+                window = window.min((self.spec.terms.trusted() / 3).max(settings.response_timeout));
             }
             let is_retried = if self.has_successor {
                 may_find_own_grant
             } else {
                 StepError::is_transient
             };
-            let patience = patience.at_most(core.clock_now().plus(window));
+            let retry_deadline = retry_deadline.at_most(core.clock_now().plus(window));
             let step = || {
                 let mut step = self.step.clone();
                 step.starving = *lock(&self.starving);
@@ -264,11 +264,11 @@ impl Attempt {
             };
             // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
             self.replied_at.store(0, Ordering::Release);
-            let answer = match core.ask_until(lane, &target.name, patience, is_retried, step).await {
+            let answer = match core.ask_until(connection_kind, &target.name, retry_deadline, is_retried, step).await {
                 Ok(answer) => answer,
                 Err(mut failures) => {
                     // The wait before the first request was silent too.
-                    failures.sent = failures.sent.min(patience.since);
+                    failures.sent = failures.sent.min(retry_deadline.since);
                     return AttemptOutcome::Failed(failures);
                 }
             };

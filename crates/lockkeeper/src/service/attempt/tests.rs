@@ -10,7 +10,7 @@ use crate::engine::MUTEX;
 use crate::service::executor::Executor;
 
 /// A request for the default lease.
-pub(crate) fn request(budget: Budget) -> Request {
+pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
     let spec = HoldSpec {
         terms: Lease::default().terms(None).unwrap(),
         max_hold: None,
@@ -21,8 +21,8 @@ pub(crate) fn request(budget: Budget) -> Request {
     Request {
         spec,
         polling: None,
-        budget,
-        will_wait: budget != Budget::Try,
+        wait_timeout,
+        will_wait: wait_timeout != WaitTimeout::Try,
     }
 }
 
@@ -37,11 +37,11 @@ async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
         Settings::default(),
     );
     let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
-    let request = request(Budget::Unlimited);
+    let request = request(WaitTimeout::Unlimited);
     let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
-    let patience = Patience::until(Moment::MAX, core.now());
-    holder.run_in_turn(&core, RequestClass::Waiter, patience).await;
-    waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
+    let retry_deadline = RetryDeadline::until(Moment::MAX, core.now());
+    holder.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
+    waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     let refused_at = waiter.replied_at().unwrap();
     let message = remote_grant(refused_at, 1, refused_at / 1_000 + 10_000, Duration::from_secs(10));
     assert!(waiter.handed_off(message, core.now()).is_some());
@@ -56,6 +56,6 @@ async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
     assert_eq!(grant.map(|grant| grant.trusted), None);
 
     server.put_foreign("seat", Foreign::List, None);
-    waiter.run_in_turn(&core, RequestClass::Waiter, patience).await;
+    waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     assert!(waiter.handed_off(message, core.now()).is_none());
 }

@@ -13,8 +13,8 @@ use futures_util::StreamExt;
 use tokio::sync::mpsc;
 
 use super::search::Search;
-use super::{GuardResult, TimeLimit};
-use crate::engine::Lane;
+use super::{GuardResult, SetTimeout};
+use crate::engine::ConnectionKind;
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -33,11 +33,11 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
         },
     );
     first.core.check(&first.target)?;
-    let limit = TimeLimit::start(&first.core, request.budget);
+    let timeout = SetTimeout::start(&first.core, request.wait_timeout);
     let chosen = &queues[fastrand::usize(..queues.len())];
-    let mut result = match limit.try_for(chosen, request).await {
-        Err(error) if limit.outlasts(&error) => wait_for_any(&limit, queues, chosen, request).await,
-        Err(Error::Busy { .. }) => try_others(&limit, queues, chosen, request).await,
+    let mut result = match timeout.try_for(chosen, request).await {
+        Err(error) if timeout.outlasts(&error) => wait_for_any(&timeout, queues, chosen, request).await,
+        Err(Error::Busy { .. }) => try_others(&timeout, queues, chosen, request).await,
         result => result,
     };
     if let (Err(Error::Busy { name, .. } | Error::TimedOut { name, .. }), others @ 1..) =
@@ -51,18 +51,18 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
         *held_by = None;
     }
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
-    queue.record(request.budget, limit.waited(), result.as_deref());
+    queue.record(request.wait_timeout, timeout.waited(), result.as_deref());
     result
 }
 
 /// Reads all names but `tried`, and tries those that are free. Those that could not be read come last.
 async fn try_others(
-    limit: &TimeLimit<'_>,
+    timeout: &SetTimeout<'_>,
     queues: &[Arc<WaitQueue>],
     tried: &Arc<WaitQueue>,
     request: &Request,
 ) -> GuardResult {
-    let (core, response_limit) = (limit.core, limit.core.settings.response_limit);
+    let (core, response_timeout) = (timeout.core, timeout.core.settings.response_timeout);
     let mut others = Vec::from_iter(queues.iter().filter(|queue| !Arc::ptr_eq(queue, tried)));
     fastrand::shuffle(&mut others);
     // The reads must not overtake the releases of this process.
@@ -71,11 +71,11 @@ async fn try_others(
             core.releases_settled(&queue.target).await;
         }
     };
-    core.timeout_at(limit.after(response_limit), released).await;
+    core.timeout_at(timeout.after(response_timeout), released).await;
     let names = Vec::from_iter(others.iter().map(|queue| queue.target.name.clone()));
     let (sender, mut candidates) = mpsc::unbounded_channel();
     let reading = async move {
-        let (mut peeks, mut unread) = (core.engine.peek(Lane::Foreground, &names, response_limit), Vec::new());
+        let (mut peeks, mut unread) = (core.engine.peek(ConnectionKind::Foreground, &names, response_timeout), Vec::new());
         while let Some((index, found)) = peeks.next().await {
             match found {
                 Ok(Some(_)) => {}
@@ -91,7 +91,7 @@ async fn try_others(
     };
     let trying = async {
         while let Some(index) = candidates.recv().await {
-            match limit.try_for(others[index], request).await {
+            match timeout.try_for(others[index], request).await {
                 Err(Error::Busy { .. }) => {}
                 result => return result,
             }
@@ -106,28 +106,28 @@ async fn try_others(
 }
 
 async fn wait_for_any(
-    limit: &TimeLimit<'_>,
+    timeout: &SetTimeout<'_>,
     queues: &[Arc<WaitQueue>],
     chosen: &Arc<WaitQueue>,
     request: &Request,
 ) -> GuardResult {
     let search = Search::join(queues);
     let (mut chosen, mut stay) = (chosen, FIRST_STAY);
-    let mut waiting = Box::pin(limit.wait_for(chosen, request));
-    let mut offered = pin!(search.try_offers(limit, request));
+    let mut waiting = Box::pin(timeout.wait_for(chosen, request));
+    let mut offered = pin!(search.try_offers(timeout, request));
     let result = loop {
-        let since = limit.core.clock_now();
+        let since = timeout.core.clock_now();
         tokio::select! {
             biased;
             result = &mut waiting => break result,
             result = &mut offered => break result,
-            () = limit.core.sleep_until(since.plus(stay)) => {}
+            () = timeout.core.sleep_until(since.plus(stay)) => {}
         }
         // The chosen name may never be released, while other callers get each name that is. So the caller moves to the
         // queue of such a name. It stays twice as long each time, so that it reaches the head in the end.
         if let Some(faster) = search.faster_than(chosen, since) {
             (chosen, stay) = (faster, stay.saturating_mul(2));
-            waiting.set(limit.wait_for(chosen, request));
+            waiting.set(timeout.wait_for(chosen, request));
         }
     };
     match result {

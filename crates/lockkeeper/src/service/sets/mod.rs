@@ -13,7 +13,7 @@ pub(crate) use self::any::acquire_any;
 pub(crate) use self::member::SetMember;
 pub(super) use self::search::Searches;
 use super::Core;
-use super::attempt::{Budget, Request};
+use super::attempt::{WaitTimeout, Request};
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::error::Error;
@@ -21,23 +21,23 @@ use crate::error::Error;
 type GuardResult = Result<Arc<GuardInner>, Error>;
 
 /// The budget of a call that uses several queues. Their keepers may have different clocks, so it runs on one of them.
-struct TimeLimit<'a> {
+struct SetTimeout<'a> {
     core: &'a Core,
-    budget: Budget,
+    wait_timeout: WaitTimeout,
     started: Moment,
     deadline: Moment,
 }
 
-impl<'a> TimeLimit<'a> {
-    fn start(core: &'a Core, budget: Budget) -> Self {
+impl<'a> SetTimeout<'a> {
+    fn start(core: &'a Core, wait_timeout: WaitTimeout) -> Self {
         let started = core.now();
-        let deadline = match budget {
-            Budget::Within(limit) => started.plus(limit),
-            Budget::Try | Budget::Unlimited => Moment::MAX,
+        let deadline = match wait_timeout {
+            WaitTimeout::Within(timeout) => started.plus(timeout),
+            WaitTimeout::Try | WaitTimeout::Unlimited => Moment::MAX,
         };
         Self {
             core,
-            budget,
+            wait_timeout,
             started,
             deadline,
         }
@@ -58,32 +58,32 @@ impl<'a> TimeLimit<'a> {
 
     /// Waits for one object with the rest of the budget.
     async fn wait_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
-        let budget = match self.budget {
-            Budget::Within(_) => Budget::Within(self.left()),
-            budget => budget,
+        let wait_timeout = match self.wait_timeout {
+            WaitTimeout::Within(_) => WaitTimeout::Within(self.left()),
+            wait_timeout => wait_timeout,
         };
-        if budget == Budget::Within(Duration::ZERO) {
+        if wait_timeout == WaitTimeout::Within(Duration::ZERO) {
             return Err(self.timed_out(queue));
         }
-        self.acquire(queue, request, budget).await
+        self.acquire(queue, request, wait_timeout).await
     }
 
     /// Makes one attempt, and waits for its reply up to the deadline.
     async fn try_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
-        self.acquire(queue, request, Budget::Try).await
+        self.acquire(queue, request, WaitTimeout::Try).await
     }
 
-    async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, budget: Budget) -> GuardResult {
+    async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
-            budget,
-            will_wait: request.will_wait || budget != Budget::Try,
+            wait_timeout,
+            will_wait: request.will_wait || wait_timeout != WaitTimeout::Try,
             ..request.clone()
         };
-        let mut patience = queue.core.settings.patience(budget, queue.core.now());
+        let mut retry_deadline = queue.core.settings.retry_deadline(wait_timeout, queue.core.now());
         if self.deadline < Moment::MAX {
-            patience = patience.at_most(patience.since.plus(self.left()));
+            retry_deadline = retry_deadline.at_most(retry_deadline.since.plus(self.left()));
         }
-        let mut result = Box::pin(queue.acquire_uncounted(&request, patience)).await;
+        let mut result = Box::pin(queue.acquire_uncounted(&request, retry_deadline)).await;
         if let Err(Error::TimedOut { waited, .. }) = &mut result {
             *waited = self.waited();
         }
@@ -92,7 +92,7 @@ impl<'a> TimeLimit<'a> {
 
     /// Whether the call goes on after a failed attempt.
     fn outlasts(&self, error: &Error) -> bool {
-        error.is_retryable() && self.budget != Budget::Try && !self.left().is_zero()
+        error.is_retryable() && self.wait_timeout != WaitTimeout::Try && !self.left().is_zero()
     }
 
     fn timed_out(&self, queue: &WaitQueue) -> Error {

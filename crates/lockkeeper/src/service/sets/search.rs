@@ -10,12 +10,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::{GuardResult, TimeLimit};
+use super::{GuardResult, SetTimeout};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::base::task::join_all;
-use crate::engine::{Lane, Layout, StepError, Subscription, Topic};
+use crate::engine::{ConnectionKind, Layout, StepError, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -119,7 +119,7 @@ impl Search {
     }
 
     /// Tries the names that are found free, until one is granted. Each offer goes to one caller, unless that cancels.
-    pub(super) async fn try_offers(&self, limit: &TimeLimit<'_>, request: &Request) -> GuardResult {
+    pub(super) async fn try_offers(&self, timeout: &SetTimeout<'_>, request: &Request) -> GuardResult {
         let offers = &self.offers;
         loop {
             let Some(index) = lock(&offers.free).pop_first() else {
@@ -129,7 +129,7 @@ impl Search {
                 continue;
             };
             let cancelled = OnDrop::new(|| offers.add(index));
-            let result = limit.try_for(&offers.queues[index], request).await;
+            let result = timeout.try_for(&offers.queues[index], request).await;
             cancelled.disarm();
             match result {
                 // The race is lost, or there is an outage, which the caller's wait reports if it lasts.
@@ -232,7 +232,7 @@ impl Offers {
             name.seen = name.signals();
             wanted.push(self.queues[name.index].target.name.clone());
         }
-        let mut peeks = core.engine.peek(Lane::Background, &wanted, settings.response_limit);
+        let mut peeks = core.engine.peek(ConnectionKind::Background, &wanted, settings.response_timeout);
         while let Some((position, found)) = peeks.next().await {
             let name = &mut *names[position];
             let now = core.clock_now();

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::base::limits::Patience;
-use crate::engine::{Acquire, Cause, Lane, StepError};
+use crate::base::timeouts::RetryDeadline;
+use crate::engine::{Acquire, Cause, ConnectionKind, StepError};
 use crate::error::{Effect, Error, InvalidInput, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
@@ -133,8 +133,8 @@ impl<'a> Conversion<'a> {
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         // An upgrade must not overtake the release of another reader of this process.
         core.timeout_at(until, core.releases_settled(&self.to.target)).await;
-        let patience = Patience::until(until, core.clock_now());
-        self.attempt.run(core, Lane::Foreground, patience).await
+        let retry_deadline = RetryDeadline::until(until, core.clock_now());
+        self.attempt.run(core, ConnectionKind::Foreground, retry_deadline).await
     }
 
     /// Returns the new guard, unless the grant has already expired.

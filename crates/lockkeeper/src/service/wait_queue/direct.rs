@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::base::limits::Patience;
-use crate::engine::Lane;
+use crate::base::timeouts::RetryDeadline;
+use crate::engine::ConnectionKind;
 use crate::error::Error;
 use crate::service::OnDrop;
-use crate::service::attempt::{Attempt, AttemptOutcome, Budget, Request};
+use crate::service::attempt::{Attempt, AttemptOutcome, WaitTimeout, Request};
 use crate::service::traffic::{RequestClass, ServerTraffic};
 
 impl WaitQueue {
@@ -21,10 +21,10 @@ impl WaitQueue {
         request: &Request,
         first: bool,
         started: Moment,
-        patience: Patience,
+        retry_deadline: RetryDeadline,
     ) -> Result<Option<Arc<GuardInner>>, Error> {
         let (core, settings) = (&self.core, &self.core.settings);
-        let waits = request.budget != Budget::Try;
+        let waits = request.wait_timeout != WaitTimeout::Try;
         let mut attempt = Attempt::new(core, &self.target, request, 1);
         // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
         if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
@@ -41,7 +41,7 @@ impl WaitQueue {
         let attempt = Arc::new(attempt);
         let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let outcome = self.send_directly(&attempt, first, patience).await;
+        let outcome = self.send_directly(&attempt, first, retry_deadline).await;
         let reply = match outcome {
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
             AttemptOutcome::Busy(busy) => Ok(busy),
@@ -55,14 +55,14 @@ impl WaitQueue {
                 Err(Error::busy(&self.target.name, time_left).with_unset(busy.is_unset))
             }
             Err(failures) if !waits || !failures.error.is_transient() => {
-                Err(self.attempt_error(failures, started, patience.deadline))
+                Err(self.attempt_error(failures, started, retry_deadline.deadline))
             }
             reply => self.update(|state| {
                 core.check_open()?;
                 let waiter = state.enqueue_first(request, started)?;
                 state.keep_entry(&attempt);
                 match reply {
-                    Ok(busy) => state.refused(&waiter, busy, None, settings, now),
+                    Ok(busy) => state.found_busy(&waiter, busy, None, settings, now),
                     Err(failures) => state.failed(&waiter, failures, settings, now),
                 }
                 Ok(waiter)
@@ -72,7 +72,7 @@ impl WaitQueue {
             self.revoke(&attempt);
         }
         drop(end_direct);
-        self.wait(&queued?, started, patience.deadline).await
+        self.wait(&queued?, started, retry_deadline.deadline).await
     }
 
     /// Sends the attempt once nothing of this process is in its way.
@@ -80,19 +80,19 @@ impl WaitQueue {
         self: &Arc<Self>,
         attempt: &Arc<Attempt>,
         first: bool,
-        mut patience: Patience,
+        mut retry_deadline: RetryDeadline,
     ) -> AttemptOutcome {
         let (core, name) = (&self.core, &self.target.name);
         let server = core.server_of(name);
         if !first || server.is_backlogged() || core.releases.includes(name) {
-            let admitted = core.patiently(name, "reply to a release", &mut patience, self.admitted(&server));
+            let admitted = core.wait_while_answered(name, "reply to a release", &mut retry_deadline, self.admitted(&server));
             if let Err(failures) = Box::pin(admitted).await {
                 return AttemptOutcome::Failed(failures);
             }
         }
         match server.direct_slot() {
-            Some(_slot) => attempt.run(core, Lane::Foreground, patience).await,
-            None => Box::pin(self.run_as_overflow(attempt, patience)).await,
+            Some(_slot) => attempt.run(core, ConnectionKind::Foreground, retry_deadline).await,
+            None => Box::pin(self.run_as_overflow(attempt, retry_deadline)).await,
         }
     }
 
@@ -110,9 +110,9 @@ impl WaitQueue {
     }
 
     /// Lets an attempt of a burst queue on the keeper's thread.
-    async fn run_as_overflow(self: &Arc<Self>, attempt: &Arc<Attempt>, patience: Patience) -> AttemptOutcome {
+    async fn run_as_overflow(self: &Arc<Self>, attempt: &Arc<Attempt>, retry_deadline: RetryDeadline) -> AttemptOutcome {
         let (core, queued) = (Arc::clone(&self.core), Arc::clone(attempt));
-        let work = async move { queued.run_in_turn(&core, RequestClass::Call, patience).await };
+        let work = async move { queued.run_in_turn(&core, RequestClass::Call, retry_deadline).await };
         let (queue, attempt) = (Arc::clone(self), Arc::clone(attempt));
         // The caller has just left, and its own revocation may have found nothing to undo.
         let revoke = move |outcome| {

@@ -147,10 +147,10 @@ impl Dispatcher {
         // Read before sending, so that a signal which overtakes the reply is not missed.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
-        let patience = lock(&queue.state).patience(&waiter.request, &core.settings, core.clock_now());
+        let retry_deadline = lock(&queue.state).retry_deadline(&waiter.request, &core.settings, core.clock_now());
         let outcome = tokio::select! {
             biased;
-            outcome = attempt.run_in_turn(core, RequestClass::Waiter, patience) => outcome,
+            outcome = attempt.run_in_turn(core, RequestClass::Waiter, retry_deadline) => outcome,
             () = self.queue.empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
@@ -176,7 +176,7 @@ impl Dispatcher {
                     busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
                 }
                 state.count_attempt(waiter);
-                state.refused(waiter, busy, seen, &core.settings, now);
+                state.found_busy(waiter, busy, seen, &core.settings, now);
                 self.leave_polling_to_first(state, seen);
             }),
             AttemptOutcome::Failed(failures) => queue.update(|state| {
@@ -230,8 +230,8 @@ impl Dispatcher {
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }
-        let refused_since = lock(&queue.state).refused_since();
-        if let Some((since, pause)) = refused_since.zip(self.poll_pause(request, is_woken)) {
+        let busy_since = lock(&queue.state).busy_since();
+        if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, is_woken)) {
             attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
             // A yield is meant for pollers, but not for the one whose own release has just started it.
             attempt.step.yields = is_woken || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
@@ -245,7 +245,7 @@ impl Dispatcher {
             .queue
             .core
             .clock_now()
-            .since(lock(&self.queue.state).refused_since()?);
+            .since(lock(&self.queue.state).busy_since()?);
         let has_seen_release = self.subscription.as_ref()?.channel().messages() > 0;
         (has_seen_release && waited >= STARVING_AFTER).then(|| Starving {
             id: *self.starving_id.get_or_insert_with(|| fastrand::u32(..)),
@@ -346,10 +346,10 @@ impl WaitQueue {
     ///
     /// Every grant goes to the head of the queue, so the order of the replies does not matter.
     async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
-        let patience = lock(&self.state).patience(request, &self.core.settings, self.core.clock_now());
+        let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
         let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, 1));
         let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let outcome = attempt.run_in_turn(&self.core, RequestClass::Waiter, patience).await;
+        let outcome = attempt.run_in_turn(&self.core, RequestClass::Waiter, retry_deadline).await;
         cancelled.disarm();
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
-use crate::base::limits::{NO_REPLY_AFTER, Patience};
+use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::base::token::Token;
-use crate::engine::{Lane, Release, Released, Renewed, StepError};
+use crate::engine::{ConnectionKind, Release, Released, Renewed, StepError};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
@@ -65,12 +65,12 @@ impl GuardInner {
         let (hold, core) = (&self.hold, self.core());
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
-        let patience = Patience::until(hold.deadline(), core.clock_now());
+        let retry_deadline = RetryDeadline::until(hold.deadline(), core.clock_now());
         let answer = core
             .ask_until(
-                Lane::Foreground,
+                ConnectionKind::Foreground,
                 &hold.target().name,
-                patience,
+                retry_deadline,
                 StepError::is_transient,
                 renewal,
             )
@@ -154,14 +154,14 @@ impl WaitQueue {
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
         let now = core.clock_now();
-        let limit = hold
-            .request_limit(core.settings.response_limit)
+        let timeout = hold
+            .request_timeout(core.settings.response_timeout)
             .min(deadline.since(now));
         // If this future is still polled, its request has ended well before this.
-        let overdue = now.plus(limit + NO_REPLY_AFTER);
+        let overdue = now.plus(timeout + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
         let sent = match server.direct_slot() {
-            Some(_slot) => self.release_directly(hold, limit).await.map_err(Some),
+            Some(_slot) => self.release_directly(hold, timeout).await.map_err(Some),
             None => Err(None),
         };
         let released = match sent {
@@ -188,11 +188,11 @@ impl WaitQueue {
     }
 
     /// Sends the release once, from the caller's future.
-    async fn release_directly(self: &Arc<Self>, hold: &Hold, limit: Duration) -> Result<Released, StepError> {
+    async fn release_directly(self: &Arc<Self>, hold: &Hold, timeout: Duration) -> Result<Released, StepError> {
         let (core, name) = (&self.core, &self.target.name);
         let cancelled = OnDrop::new(|| self.release_after_cancel(hold));
         let step = hold.release_step().into();
-        let answer = core.send::<Release>(Lane::Foreground, name, step, limit).await;
+        let answer = core.send::<Release>(ConnectionKind::Foreground, name, step, timeout).await;
         cancelled.disarm();
         let answer = answer?;
         self.released(Some(answer.reply));

@@ -40,13 +40,13 @@ pub(crate) use self::registry::QueueRegistry;
 pub(crate) use self::state::ReleaseOutcome;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
-use super::attempt::{Budget, Grant, Request};
+use super::attempt::{WaitTimeout, Grant, Request};
 use super::hold::{Hold, HoldState};
 use super::holder_lookup::lookup_time;
 use super::retry::FailureStreak;
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
-use crate::base::limits::Patience;
+use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Cause, Released, StepError, Target};
 use crate::error::{Error, LossReason};
 
@@ -67,20 +67,20 @@ pub(crate) struct WaitQueue {
 impl WaitQueue {
     /// Acquires the object within the request's budget.
     pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<GuardInner>, Error> {
-        let patience = self.core.settings.patience(request.budget, self.core.now());
-        self.acquire_with(request, patience).await
+        let retry_deadline = self.core.settings.retry_deadline(request.wait_timeout, self.core.now());
+        self.acquire_with(request, retry_deadline).await
     }
 
     /// Like [`acquire`](Self::acquire), with another patience than that of the budget.
     pub(super) async fn acquire_with(
         self: &Arc<Self>,
         request: &Request,
-        patience: Patience,
+        retry_deadline: RetryDeadline,
     ) -> Result<Arc<GuardInner>, Error> {
         self.core.check(&self.target)?;
-        let started = patience.since;
-        let result = self.acquire_uncounted(request, patience).await;
-        self.record(request.budget, self.core.clock_now().since(started), result.as_deref());
+        let started = retry_deadline.since;
+        let result = self.acquire_uncounted(request, retry_deadline).await;
+        self.record(request.wait_timeout, self.core.clock_now().since(started), result.as_deref());
         result
     }
 
@@ -88,16 +88,16 @@ impl WaitQueue {
     pub(super) async fn acquire_uncounted(
         self: &Arc<Self>,
         request: &Request,
-        patience: Patience,
+        retry_deadline: RetryDeadline,
     ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
         // Readers and fair waiters do not wait for each other locally. The server orders them.
-        let queue = if self.target.spec.has_local_queue() || request.budget == Budget::Try {
+        let queue = if self.target.spec.has_local_queue() || request.wait_timeout == WaitTimeout::Try {
             Arc::clone(self)
         } else {
             self.private()
         };
-        let result = queue.acquire_from(request, patience).instrument(span).await;
+        let result = queue.acquire_from(request, retry_deadline).instrument(span).await;
         // If the keeper closed meanwhile, this drops the guard and so releases it.
         self.core.check_open().and(result)
     }
@@ -105,29 +105,29 @@ impl WaitQueue {
     async fn acquire_from(
         self: &Arc<Self>,
         request: &Request,
-        mut patience: Patience,
+        mut retry_deadline: RetryDeadline,
     ) -> Result<Arc<GuardInner>, Error> {
         let core = &self.core;
-        let started = patience.since;
-        let is_try = request.budget == Budget::Try;
-        let deadline = if is_try { patience.end() } else { patience.deadline };
+        let started = retry_deadline.since;
+        let is_try = request.wait_timeout == WaitTimeout::Try;
+        let deadline = if is_try { retry_deadline.end() } else { retry_deadline.deadline };
         if is_try && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration()) {
-            Box::pin(self.await_session(opening, &mut patience)).await?;
+            Box::pin(self.await_session(opening, &mut retry_deadline)).await?;
         }
         loop {
             // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
-            let now = patience.since;
+            let now = retry_deadline.since;
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(Error::busy(&self.target.name, time_left)),
-                Admission::Direct { first } => self.attempt_directly(request, first, started, patience).await?,
+                Admission::Direct { first } => self.attempt_directly(request, first, started, retry_deadline).await?,
                 Admission::Queued(waiter) => self.wait(&waiter, started, deadline).await?,
             };
             if let Some(guard) = guard {
                 return Ok(guard);
             }
             core.check_open()?;
-            patience.since = core.now();
-            if patience.since >= deadline {
+            retry_deadline.since = core.now();
+            if retry_deadline.since >= deadline {
                 let cause = Cause::Unreachable("too slow: the lease had expired when the grant arrived".to_owned());
                 return Err(if is_try {
                     StepError::possible(cause).into_error("acquiring", &self.target)
@@ -142,22 +142,22 @@ impl WaitQueue {
     async fn await_session(
         &self,
         opening: impl Future<Output = Result<(), StepError>>,
-        patience: &mut Patience,
+        retry_deadline: &mut RetryDeadline,
     ) -> Result<(), Error> {
         let core = &self.core;
         let mut longer = core
             .settings
-            .patience(Budget::Unlimited, patience.since)
-            .at_most(patience.deadline);
-        let opened = core.patiently(&self.target.name, "session", &mut longer, opening).await;
+            .retry_deadline(WaitTimeout::Unlimited, retry_deadline.since)
+            .at_most(retry_deadline.deadline);
+        let opened = core.wait_while_answered(&self.target.name, "session", &mut longer, opening).await;
         let now = core.now();
-        let failed = |error| FailureStreak::of(error, patience.since, Moment::ZERO);
+        let failed = |error| FailureStreak::of(error, retry_deadline.since, Moment::ZERO);
         match opened.and_then(|opened| opened.map_err(failed)) {
-            Err(failures) if !failures.error.is_transient() || now >= patience.end() => {
-                Err(self.attempt_error(failures, patience.since, patience.deadline))
+            Err(failures) if !failures.error.is_transient() || now >= retry_deadline.end() => {
+                Err(self.attempt_error(failures, retry_deadline.since, retry_deadline.deadline))
             }
             _ => {
-                patience.since = now;
+                retry_deadline.since = now;
                 Ok(())
             }
         }
@@ -218,14 +218,14 @@ impl WaitQueue {
     pub(super) fn deadline_error(self: &Arc<Self>, started: Moment) -> Error {
         let core = &self.core;
         let now = self.core.now();
-        let (trouble, was_busy, is_unset) = self.update_at(now, |state| {
+        let (failures, was_busy, is_unset) = self.update_at(now, |state| {
             (
-                state.trouble(&core.settings, now),
+                state.failed_requests(&core.settings, now),
                 state.was_busy(started),
                 state.is_unset(),
             )
         });
-        core.deadline_error(&self.target, "waiting", started, trouble, was_busy)
+        core.deadline_error(&self.target, "waiting", started, failures, was_busy)
             .with_unset(is_unset)
     }
 
@@ -235,7 +235,7 @@ impl WaitQueue {
     }
 
     /// Records the result of a call in the metrics and the log.
-    pub(super) fn record(&self, budget: Budget, waited: Duration, result: Result<&GuardInner, &Error>) {
+    pub(super) fn record(&self, wait_timeout: WaitTimeout, waited: Duration, result: Result<&GuardInner, &Error>) {
         let name = &self.target.name;
         self.core.meters.count_call(result.err(), waited);
         match result {
@@ -243,7 +243,7 @@ impl WaitQueue {
                 let (owner, token) = (guard.hold.owner(), guard.token.get());
                 tracing::debug!(%name, %owner, token, ?waited, "lock acquired");
             }
-            Err(error) => tracing::debug!(%name, ?budget, ?waited, %error, "lock not acquired"),
+            Err(error) => tracing::debug!(%name, ?wait_timeout, ?waited, %error, "lock not acquired"),
         }
     }
 

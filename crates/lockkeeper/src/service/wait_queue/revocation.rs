@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 
 use super::WaitQueue;
 use crate::base::clock::Moment;
-use crate::base::limits::Backoff;
-use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
+use crate::base::timeouts::Backoff;
+use crate::engine::{Answer, Cause, InFlightRequests, ConnectionKind, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::flush::Unflushed;
@@ -54,7 +54,7 @@ impl WaitQueue {
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
         // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
-        revocation.only_repeats = answer.outvotes_leftovers;
+        revocation.only_retries = answer.outvotes_leftovers;
         revocation.start();
     }
 
@@ -87,7 +87,7 @@ pub(super) struct Revocation {
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
     /// Whether the object is available already. No attempt and no other release must then wait for this one.
-    only_repeats: bool,
+    only_retries: bool,
     /// Whether the queue is waiting for the first reply.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
@@ -105,7 +105,7 @@ impl Revocation {
             lease: Duration::from_millis(attempt.step.lease),
             expires: queue.core.latest_expiry(lease_ms),
             may_have_released: false,
-            only_repeats: false,
+            only_retries: false,
             queue_waits: false,
             caller: None,
             unflushed: None,
@@ -138,18 +138,18 @@ impl Revocation {
     pub(super) fn start(mut self) {
         // Outside tokio, a cancelled acquire may still be on its way to the keeper's thread.
         self.requests.retire();
-        if self.requests.are_void() {
+        if self.requests.had_no_effect() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
             return self.report(Some(Released::NotThere));
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
-        if !self.only_repeats {
+        if !self.only_retries {
             self.unflushed = core.flush.begin();
         }
         let server = core.server_of(&self.release.target.name);
         let register = || core.releases.begin(&self.release.target, Moment::MAX);
-        let first = (!self.only_repeats).then(|| (register(), server.add_to_backlog()));
+        let first = (!self.only_retries).then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let mut backoff = Backoff::new();
@@ -162,7 +162,7 @@ impl Revocation {
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
                 let server = core.server_of(&self.release.target.name);
-                let slot = if self.only_repeats {
+                let slot = if self.only_retries {
                     // A quorum's silent node makes these repeats slow and many, so they use only spare slots.
                     server.free_slot(RequestClass::Call)
                 } else {
@@ -183,11 +183,11 @@ impl Revocation {
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
-        let limit = self.requests.pace.limit(core.settings.response_limit, self.lease);
+        let timeout = self.requests.pace.timeout(core.settings.response_timeout, self.lease);
         self.release.unanswered = self.requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
-        let result = core.send::<Release>(Lane::Background, name, step, limit).await;
+        let result = core.send::<Release>(ConnectionKind::Background, name, step, timeout).await;
         self.release.is_uncontended = false;
         self.requests.pace.note(core.clock_now().since(sent));
         let pause = match result {
@@ -196,7 +196,7 @@ impl Revocation {
                     Released::NotThere if self.may_have_released => Released::Unclear,
                     released => released,
                 }));
-                self.only_repeats = answer.outvotes_leftovers;
+                self.only_retries = answer.outvotes_leftovers;
                 // A late request usually arrives soon. So repeat early and often, and once more when none can run.
                 answer
                     .open_for?

@@ -54,7 +54,7 @@ impl KubernetesModel {
     /// A keeper that has not sent a request yet.
     pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
         let config = KubernetesConfig::from_url("kubernetes+http://model/default").expect("the URL is valid");
-        let (records_process, timeout) = (builder.records_process(), config.options.response_limit);
+        let (records_process, timeout) = (builder.records_process(), config.options.response_timeout);
         link.keeper(builder, "the model", timeout, |clock, _, runtime| {
             KubernetesEngine::new(self.transport(link), &config, records_process, clock, runtime)
         })

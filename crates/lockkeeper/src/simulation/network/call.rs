@@ -24,7 +24,7 @@ pub struct Call {
     /// When it was sent.
     pub at: Duration,
     /// How long its sender waits for the reply.
-    pub limit: Duration,
+    pub timeout: Duration,
 }
 
 impl Call {
@@ -39,7 +39,7 @@ impl Call {
             link: 0,
             number: 0,
             at: Duration::ZERO,
-            limit: Duration::ZERO,
+            timeout: Duration::ZERO,
         }
     }
 }

@@ -148,14 +148,14 @@ impl Link {
         &self,
         builder: KeeperBuilder,
         address: &str,
-        response_limit: Duration,
+        response_timeout: Duration,
         engine: impl FnOnce(Arc<dyn Clock>, ProcessId, Handle) -> Arc<dyn Engine>,
     ) -> Keeper {
         builder.simulated(
             address,
             &self.network.0.runtime,
             self.network.clock(),
-            response_limit,
+            response_timeout,
             engine,
         )
     }

@@ -13,7 +13,7 @@ use super::fault::Fault;
 use super::matcher::Matcher;
 
 /// How long [`Rule::fired`] waits, in virtual time.
-const FIRE_LIMIT: Duration = Duration::from_secs(3600);
+const FIRE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The matches at which a rule fires, counted from 1.
 pub(super) type Turns = RangeInclusive<u64>;
@@ -79,7 +79,7 @@ impl Rule {
                 self.0.on_firing.notified().await;
             }
         };
-        let has_fired = timeout(FIRE_LIMIT, fired).await.is_ok();
+        let has_fired = timeout(FIRE_TIMEOUT, fired).await.is_ok();
         assert!(has_fired, "{self:?} did not fire {times} times");
     }
 

@@ -43,20 +43,20 @@ impl Link {
     pub(crate) fn call<T: Send + 'static>(
         &self,
         call: Call,
-        limit: Duration,
+        timeout: Duration,
         run: impl FnMut() -> Result<T, StepError> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, StepError>> {
         let node = call.node;
         let (reply, replied) = oneshot::channel();
-        if let Some(trip) = Trip::begin(self, Call { limit, ..call }) {
+        if let Some(trip) = Trip::begin(self, Call { timeout, ..call }) {
             trip.send(run, reply);
         }
-        let timer = sleep(limit);
+        let timer = sleep(timeout);
         Box::pin(async move {
             tokio::select! {
                 biased;
                 Ok(reply) = replied => reply,
-                () = timer => Err(StepError::possible(Cause::no_reply("answer", format!("node {node}"), limit))),
+                () = timer => Err(StepError::possible(Cause::no_reply("answer", format!("node {node}"), timeout))),
             }
         })
     }

@@ -22,7 +22,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::engine::{
-    Answer, Cursor, Engine, Lane, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
+    Answer, Cursor, Engine, ConnectionKind, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
     Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
@@ -79,11 +79,11 @@ impl ModelEngine {
     fn send<T: Send + 'static>(
         &self,
         call: Call,
-        limit: Duration,
+        timeout: Duration,
         mut serve: impl FnMut(&ModelServer) -> Result<T, StepError> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, StepError>> {
         let (server, run) = (self.server.clone(), self.server.run());
-        self.link.call(call, limit, move || {
+        self.link.call(call, timeout, move || {
             if server.run() != run {
                 return Err(connection_reset(server.node()));
             }
@@ -92,9 +92,9 @@ impl ModelEngine {
     }
 
     /// Connects and reads the server's uptime, which changes nothing.
-    async fn connect(&self, limit: Duration) -> Result<(), StepError> {
+    async fn connect(&self, timeout: Duration) -> Result<(), StepError> {
         let call = self.new_call(CallKind::Connect);
-        let reply = self.send(call, limit, |server| Ok((server.run(), server.info()))).await;
+        let reply = self.send(call, timeout, |server| Ok((server.run(), server.info()))).await;
         let (run, info) = reply.map_err(|error| StepError::none(error.cause))?;
         if self.options.quarantine.is_some() {
             let info = ::redis::Value::BulkString(info.into_bytes());
@@ -105,12 +105,12 @@ impl ModelEngine {
     }
 
     /// Connects again after a restart, if the engine tracks restarts. Returns what is left of `limit`.
-    async fn stay_connected(&self, limit: Duration) -> Result<Duration, StepError> {
+    async fn stay_connected(&self, timeout: Duration) -> Result<Duration, StepError> {
         let began = Instant::now();
         while self.options.quarantine.is_some() && *lock(&self.connected_to) != Some(self.server.run()) {
-            self.connect(limit.saturating_sub(began.elapsed())).await?;
+            self.connect(timeout.saturating_sub(began.elapsed())).await?;
         }
-        Ok(limit.saturating_sub(began.elapsed()))
+        Ok(timeout.saturating_sub(began.elapsed()))
     }
 
     /// Releases with native commands, and serves the waiters in a second request. Returns `None` if no hold ended.
@@ -141,18 +141,18 @@ impl ModelEngine {
         )))
     }
 
-    async fn perform_step(&self, mut step: Step, limit: Duration) -> Result<Answer, StepError> {
-        let mut limit = self.stay_connected(limit).await?;
+    async fn perform_step(&self, mut step: Step, timeout: Duration) -> Result<Answer, StepError> {
+        let mut timeout = self.stay_connected(timeout).await?;
         if let Step::Release(release) = &step
             && native::is_native(release)
         {
-            let until = Instant::now() + limit;
+            let until = Instant::now() + timeout;
             if let Some(answer) = self.release_natively(release, until).await? {
                 return Ok(answer);
             }
-            limit = until.saturating_duration_since(Instant::now());
+            timeout = until.saturating_duration_since(Instant::now());
         }
-        let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(limit));
+        let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(timeout));
         let records = detach(&mut step);
         // A quorum compares this with the stamps of the server.
         let last = micros(EPOCH.saturating_add(use_by));
@@ -166,7 +166,7 @@ impl ModelEngine {
         };
         let (call, use_by) = (describe(&step, self.server.node()), records.first().map(|_| use_by));
         self.round_trips.fetch_add(1, Ordering::Relaxed);
-        let result = self.send(call, limit, move |server| server.serve(step.clone(), use_by));
+        let result = self.send(call, timeout, move |server| server.serve(step.clone(), use_by));
         let result = result.await;
         for request in in_flight {
             match &result {
@@ -192,21 +192,21 @@ impl Engine for ModelEngine {
         &self.clock
     }
 
-    fn perform(&self, _lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        Box::pin(self.perform_step(step, limit))
+    fn perform(&self, _connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+        Box::pin(self.perform_step(step, timeout))
     }
 
     /// All names in one page, whether they match or not.
-    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         self.round_trips.fetch_add(1, Ordering::Relaxed);
-        self.send(self.new_call(CallKind::List), limit, |server| {
+        self.send(self.new_call(CallKind::List), timeout, |server| {
             let keys = server.keys();
             let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
             Ok((names.collect(), None))
         })
     }
 
-    fn peek<'a>(&'a self, _lane: Lane, names: &'a [Name], limit: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let call = Call {
                 names: batch.iter().map(|name| name.as_str().to_owned()).collect(),
@@ -214,7 +214,7 @@ impl Engine for ModelEngine {
             };
             let batch = batch.to_vec();
             self.round_trips.fetch_add(1, Ordering::Relaxed);
-            self.send(call, limit, move |server| {
+            self.send(call, timeout, move |server| {
                 Ok(server.with_store(|store| {
                     let keys = batch.iter().map(Name::stored);
                     let found = keys.map(|key| store.get(key).is_some().then(|| Occupied::until(store.ttl(key))));
@@ -224,7 +224,7 @@ impl Engine for ModelEngine {
         })
     }
 
-    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+    fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
         let detail = match request {
             ProcessRequest::Record(_) => "record",
             ProcessRequest::Read(_) => "read",
@@ -236,7 +236,7 @@ impl Engine for ModelEngine {
         };
         let sender = self.process;
         Box::pin(async move {
-            let listed = self.send(call, limit, move |server| Ok(server.processes(sender, request)));
+            let listed = self.send(call, timeout, move |server| Ok(server.processes(sender, request)));
             listed.await
         })
     }
@@ -271,13 +271,13 @@ impl Engine for ModelEngine {
 
 impl NodeEngine for ModelEngine {
     fn reach(&self) -> BoxFuture<'_, Result<(), StepError>> {
-        Box::pin(self.connect(self.options.response_limit))
+        Box::pin(self.connect(self.options.response_timeout))
     }
 
-    fn run(&self, _lane: Lane, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+    fn run(&self, _connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
         Box::pin(async move {
-            let limit = until.saturating_duration_since(Instant::now());
-            self.stay_connected(limit).await?;
+            let timeout = until.saturating_duration_since(Instant::now());
+            self.stay_connected(timeout).await?;
             self.known_run()
         })
     }

@@ -34,7 +34,7 @@ pub struct ModelOptions {
     /// The name by which the keeper knows its servers.
     pub address: &'static str,
     /// How long one request may take.
-    pub response_limit: Duration,
+    pub response_timeout: Duration,
     /// How long a restarted node of a quorum does not vote. `None` declares the nodes durable.
     pub quarantine: Option<Duration>,
     /// Whether one server hands a mutex off to other processes. With confirming replicas it does not.
@@ -49,7 +49,7 @@ impl Default for ModelOptions {
     fn default() -> Self {
         Self {
             address: "the model",
-            response_limit: Duration::from_secs(2),
+            response_timeout: Duration::from_secs(2),
             quarantine: None,
             hands_off: true,
             has_sentinels: false,
@@ -118,10 +118,10 @@ impl RedisModel {
         link.keeper(
             builder,
             options.address,
-            options.response_limit,
+            options.response_timeout,
             |clock, process, runtime| {
                 let engine = |server: &ModelServer| {
-                    let signals = subscriptions::table(link, server, options.response_limit, &runtime);
+                    let signals = subscriptions::table(link, server, options.response_timeout, &runtime);
                     Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))
                 };
                 if !self.is_quorum {

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::server::ModelServer;
 use crate::backend::recipes::message::Message;
-use crate::base::limits::PING_INTERVAL;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, Notice, SignalTable};
 use crate::service::OnDrop;
 use crate::simulation::network::{Call, CallKind, Link, pause};
@@ -65,15 +65,15 @@ impl Subscriber {
 struct Listener {
     link: Link,
     server: ModelServer,
-    response_limit: Duration,
+    response_timeout: Duration,
 }
 
 /// Creates the table of a keeper's channels. A task keeps each of them subscribed.
-pub(super) fn table(link: &Link, server: &ModelServer, response_limit: Duration, runtime: &Handle) -> Arc<SignalTable> {
+pub(super) fn table(link: &Link, server: &ModelServer, response_timeout: Duration, runtime: &Handle) -> Arc<SignalTable> {
     let listener = Arc::new(Listener {
         link: link.clone(),
         server: server.clone(),
-        response_limit,
+        response_timeout,
     });
     SignalTable::with_tasks(runtime, move |channel| Arc::clone(&listener).listen(channel).boxed())
 }
@@ -105,7 +105,7 @@ impl Listener {
     async fn stay_subscribed(&self, subscriber: &Arc<Subscriber>) -> bool {
         let (server, wanted) = (self.server.clone(), Arc::clone(subscriber));
         let call = subscriber.call(CallKind::Subscribe, server.node());
-        let confirmed = self.link.call(call, self.response_limit, move || {
+        let confirmed = self.link.call(call, self.response_timeout, move || {
             if !wanted.is_ended.load(Ordering::Relaxed) {
                 server.subscribe(Arc::clone(&wanted));
             }

@@ -18,7 +18,7 @@ use crate::backend::session::snapshot::{Entry, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, Ensemble, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::limits::ReplyPace;
+use crate::base::timeouts::ReplyPace;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
@@ -53,9 +53,9 @@ pub(super) fn session_gone() -> StepError {
 }
 
 impl ModelClient {
-    pub(super) fn limit(&self) -> Duration {
-        self.pace.limit(
-            self.options.response_limit,
+    pub(super) fn request_timeout(&self) -> Duration {
+        self.pace.timeout(
+            self.options.response_timeout,
             DEFAULT_LEASE.min(self.options.session_limits.1),
         )
     }
@@ -70,8 +70,8 @@ impl ModelClient {
         let is_counted = !matches!(call.kind, Heartbeat | Entries | Watch | Open);
         self.round_trips.fetch_add(is_counted.into(), Ordering::Relaxed);
         let only_reads = matches!(call.kind, Read | Inspect | List | Entries | Watch);
-        let (model, limit) = (self.model.clone(), self.limit());
-        let reply = self.link.call(call, limit, move || model.serve(&mut run));
+        let (model, request_timeout) = (self.model.clone(), self.request_timeout());
+        let reply = self.link.call(call, request_timeout, move || model.serve(&mut run));
         let without_effect = move |error: StepError| {
             if only_reads {
                 StepError::none(error.cause)

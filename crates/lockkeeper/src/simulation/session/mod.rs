@@ -54,7 +54,7 @@ pub struct SessionOptions {
     /// The longest session in which a caller waits, on the stores that can move entries. The default is 30 seconds.
     pub max_waiting_timeout: Duration,
     /// The default is 2 seconds.
-    pub response_limit: Duration,
+    pub response_timeout: Duration,
 }
 
 impl Default for SessionOptions {
@@ -63,7 +63,7 @@ impl Default for SessionOptions {
         Self {
             session_limits: (Duration::ZERO, Duration::MAX),
             max_waiting_timeout: DEFAULT_LEASE,
-            response_limit: config.options.response_limit,
+            response_timeout: config.options.response_timeout,
         }
     }
 }
@@ -133,12 +133,12 @@ impl SessionModel {
     /// Like [`keeper`](Self::keeper), with other limits.
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Keeper {
         let mut config = default_config();
-        config.options.response_limit = options.response_limit;
+        config.options.response_timeout = options.response_timeout;
         let records_process = builder.records_process();
         link.keeper(
             builder,
             "the model",
-            options.response_limit,
+            options.response_timeout,
             |clock, process, runtime| {
                 let ensemble = self.ensemble(link, options, Arc::clone(&clock));
                 SessionEngine::new(ensemble, &config, records_process.then_some(process), clock, runtime)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use futures_util::future::{OptionFuture, select_all};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 
 use super::calls::call_for;
 use super::client::{ModelClient, session_gone};
@@ -131,15 +131,15 @@ impl ModelClient {
             () = spurious => Ok(WatchEvent::Changed),
         };
         let (arrival, arrived) = oneshot::channel();
-        let (mut arrival, limit) = (Some(arrival), self.limit());
+        let (mut arrival, timeout) = (Some(arrival), self.request_timeout());
         let signal = describe(CallKind::Signal);
         self.link
             .signal(signal, move || _ = arrival.take().map(|it| it.send(())));
         // The client cannot tell a lost event from a late one.
         let arrived = arrived.or_else(|_| pending::<Result<(), ()>>());
-        match timeout(limit, arrived).await {
+        match time::timeout(timeout, arrived).await {
             Ok(_) => event,
-            Err(_) => Err(StepError::none(Cause::no_reply("watch event", ADDRESS, limit))),
+            Err(_) => Err(StepError::none(Cause::no_reply("watch event", ADDRESS, timeout))),
         }
     }
 }

@@ -122,7 +122,7 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
         bed.node(node + 1).occupy("a", bed.layout, None);
     }
     let away = client.link.on(releases("a").on_node(0)).black_hole();
-    assert!(client.mutex("a").try_lock().await.unwrap_err().is_contention());
+    assert!(client.mutex("a").try_lock().await.unwrap_err().is_busy());
     sleep(secs(5)).await;
     assert_eq!(bed.count("a"), nodes.majority().len() + 1);
     assert!(bed.node(0).exists("a"));

@@ -47,10 +47,10 @@ async fn leftovers_on_a_silent_node_do_not_delay_the_release_of_a_dropped_guard(
 async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
     let bed = THREE.bed();
     bed.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
-    let (response_limit, lease) = (ms(500), ms(500));
-    let client = bed.client_within(response_limit);
+    let (response_timeout, lease) = (ms(500), ms(500));
+    let client = bed.client_within(response_timeout);
     take_many_turns(&client, Lease::fixed(lease)).await;
-    sleep(response_limit + lease + ms(100)).await;
+    sleep(response_timeout + lease + ms(100)).await;
     bed.network.clear_log();
     sleep(secs(1)).await;
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Release)), 0);

@@ -106,7 +106,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let client = bed.client_from(Keeper::builder().unreachable_after(ms(600)));
     let _held = bed.client().mutex("held").lock().await.unwrap();
     let busy = client.mutex("held").max_wait(ms(200)).lock().await.unwrap_err();
-    assert!(busy.is_contention() && !busy.is_unreachable(), "{busy:?}");
+    assert!(busy.is_busy() && !busy.is_unreachable(), "{busy:?}");
 
     let lease = Lease::fixed(secs(6));
     let guard = client.mutex("mine").lease(lease).lock().await.unwrap();

@@ -98,5 +98,5 @@ fn outcomes(error: &Error) -> Vec<NodeOutcome> {
 }
 
 fn assert_outage(error: &Error) {
-    assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
+    assert!(error.is_unreachable() && !error.is_busy(), "{error:?}");
 }

@@ -127,7 +127,7 @@ async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
     bed.node(0).reserve_tokens("a", 1 << 52);
     bed.node(2).occupy("a", bed.layout, Some(secs(1)));
     let mutex = bed.client().mutex("a");
-    assert!(mutex.try_lock().await.unwrap_err().is_contention());
+    assert!(mutex.try_lock().await.unwrap_err().is_busy());
     assert!(mutex.lock().await.unwrap().token().get() < token_in(&bed, ms(1)));
 }
 

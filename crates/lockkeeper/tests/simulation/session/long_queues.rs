@@ -19,7 +19,7 @@ async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<()
 /// A process whose watches lose each event, and do not notice.
 async fn without_events(site: &Site) -> Process {
     let options = SessionOptions {
-        response_limit: secs(3_600),
+        response_timeout: secs(3_600),
         ..SessionOptions::default()
     };
     let process = site.process_with(Keeper::builder(), options).await;

@@ -40,7 +40,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
         assert_eq!(timed(hold.lost()).await, (LossReason::GoneOnServer, reads), "{name}");
     }
     // The other members stay held until the work has stopped.
-    assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_contention());
+    assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
     assert_eq!(multi.unlock().await.ok(), None);
     assert_eq!(timed(operator.mutex("m1").lock()).await.1, ROUND_TRIP);
 

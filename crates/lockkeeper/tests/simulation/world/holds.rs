@@ -75,7 +75,7 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
         Some(Ok(guard)) => guard,
         Some(Err(error)) if turn.wait.is_patient() => return Err((Violation::FailedWithoutFault, error.to_string())),
         Some(Err(error)) if error.is_unreachable() && world.scenario.is_distant() => return Ok(false),
-        Some(Err(error)) if !error.is_contention() && !matches!(error, Error::TimedOut { .. }) => {
+        Some(Err(error)) if !error.is_busy() && !matches!(error, Error::TimedOut { .. }) => {
             return world.explain(called, &error).map(|()| false);
         }
         _ => return Ok(false),

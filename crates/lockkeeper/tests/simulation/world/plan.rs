@@ -6,13 +6,13 @@ use std::time::Duration;
 use lockkeeper::Refusal;
 use lockkeeper::simulation::Fault;
 
-use super::scenario::{Object, RESPONSE_LIMIT, Store, ms, one_of};
+use super::scenario::{Object, RESPONSE_TIMEOUT, Store, ms, one_of};
 
 /// A partition that outlasts a lease and a session.
 pub(crate) const PARTITION: Mishap = Mishap::Call(Fault::Partition(Duration::from_secs(5)));
 
 /// A reply that arrives just before the client's time limit.
-pub(crate) const SLOW_REPLY: Mishap = Mishap::Call(Fault::DelayReply(RESPONSE_LIMIT.saturating_sub(ms(25))));
+pub(crate) const SLOW_REPLY: Mishap = Mishap::Call(Fault::DelayReply(RESPONSE_TIMEOUT.saturating_sub(ms(25))));
 
 /// A request that arrives after any hold has ended.
 pub(crate) const LATE_REQUEST: Mishap = Mishap::Call(Fault::DelayRequest(Duration::from_secs(8)));

@@ -12,7 +12,7 @@ use super::turn::Turn;
 /// The lease of every hold, and the timeout of every session.
 pub(crate) const LEASE: Duration = Duration::from_secs(3);
 
-pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_millis(500);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The permits of each semaphore.
 pub(crate) const PERMITS: u32 = 3;

@@ -8,7 +8,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::plan::{Mishap, QUARANTINE};
-use super::scenario::{Defect, LEASE, RESPONSE_LIMIT, Scenario, Store, one_of};
+use super::scenario::{Defect, LEASE, RESPONSE_TIMEOUT, Scenario, Store, one_of};
 
 /// Whose holds a mishap may have ended before their deadlines.
 #[derive(Clone, Copy, Debug)]
@@ -29,18 +29,18 @@ pub(crate) enum Servers {
 
 impl Servers {
     pub(crate) fn new(network: &Network, scenario: &Scenario) -> Self {
-        let response_limit = RESPONSE_LIMIT * scenario.slowness();
+        let response_timeout = RESPONSE_TIMEOUT * scenario.slowness();
         let sessions = |flavour| {
             let options = SessionOptions {
                 session_limits: (Duration::ZERO, LEASE),
                 // With the shorter one, each waiter with the usual lease moves its entry.
                 max_waiting_timeout: one_of([LEASE, LEASE * 2 / 3]),
-                response_limit,
+                response_timeout,
             };
             Self::Session(SessionModel::new(network, flavour), options)
         };
         let mut options = ModelOptions {
-            response_limit,
+            response_timeout,
             ..ModelOptions::default()
         };
         let servers = match scenario.store {

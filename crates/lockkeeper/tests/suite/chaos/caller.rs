@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::job::{HOT, Job, Work};
-use crate::fixture::{PATIENCE, ms};
+use crate::fixture::{LONG_TIMEOUT, ms};
 
 /// How long a call may outlast its time limit before it counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(8);
@@ -85,7 +85,7 @@ impl Callers {
 
     pub(super) async fn stop(&mut self) {
         self.shared.is_over.store(true, Ordering::SeqCst);
-        while let Some(task) = timeout(PATIENCE, self.tasks.join_next())
+        while let Some(task) = timeout(LONG_TIMEOUT, self.tasks.join_next())
             .await
             .expect("every waiter ends")
         {

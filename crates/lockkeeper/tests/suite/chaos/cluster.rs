@@ -7,7 +7,7 @@ use super::checker::Promise;
 use super::driver::Run;
 use super::sentinel::{HEALTHY, LEASE, run_on};
 use crate::faults::redis::cluster::{keeper, name_on};
-use crate::fixture::PATIENCE;
+use crate::fixture::LONG_TIMEOUT;
 
 /// The numbers are shards.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
             Fault::Freeze(shard) => {
                 cluster.master(shard).freeze();
                 let role = async || cluster.replica(shard).info_field("replication", "role").await;
-                wait_until("a new master", PATIENCE, async || role().await == "master").await;
+                wait_until("a new master", LONG_TIMEOUT, async || role().await == "master").await;
                 cluster.master(shard).thaw();
             }
             Fault::Kill(shard) => cluster.master(shard).kill(),

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::caller::Callers;
 use super::checker::{self, Promise};
 use super::job::Job;
-use crate::fixture::PATIENCE;
+use crate::fixture::LONG_TIMEOUT;
 
 /// A history with no more grants than this proves little.
 const FEW_GRANTS: u64 = 50;
@@ -86,7 +86,7 @@ impl Run {
                 .map(|(_, grants)| grants)
                 .reduce(|sum, more| sum + more);
             let is_short = grants.is_some_and(|grants| grants <= FEW_GRANTS);
-            if Instant::now() >= if is_short { end + PATIENCE } else { end } {
+            if Instant::now() >= if is_short { end + LONG_TIMEOUT } else { end } {
                 return;
             }
         }

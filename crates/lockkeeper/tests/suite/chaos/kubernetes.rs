@@ -9,7 +9,7 @@ use lockkeeper_testkit::{KubernetesCluster, Relay, first_seed, setting, wait_unt
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::fixture::{PATIENCE, ms, spawn};
+use crate::fixture::{LONG_TIMEOUT, ms, spawn};
 
 const CANDIDATES: usize = 3;
 const LEASE: Duration = Duration::from_secs(3);
@@ -72,7 +72,7 @@ async fn leaders_change_under_faults() {
     let checker = spawn(keep_checking(candidacies.clone()));
     let leader_after = async |term: Option<Token>| {
         let next = async || leaders(&candidacies).pop().filter(|(_, next)| Some(*next) > term).ok_or(term);
-        wait_until("the next leader", PATIENCE, next).await
+        wait_until("the next leader", LONG_TIMEOUT, next).await
     };
     let resign = async |leader: usize| {
         let candidacy = candidacies.lock().unwrap()[leader].clone();

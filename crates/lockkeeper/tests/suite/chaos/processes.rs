@@ -122,7 +122,7 @@ pub(crate) async fn work(arguments: &[&str]) {
 async fn run(mix: &str) {
     let server = RedisServer::builder().append_only().config("appendfsync", "always");
     let (server, mut run) = (server.start(), Run::new(Vec::new(), SOON));
-    let url = format!("{}?response-limit=500ms", server.url());
+    let url = format!("{}?response-timeout=500ms", server.url());
     let (mut workers, mut healed) = (Vec::new(), Vec::new());
     for _ in 0..4 {
         workers.push(start_worker(&mut run, &url, mix).await);

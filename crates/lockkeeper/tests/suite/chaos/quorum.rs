@@ -8,7 +8,7 @@ use lockkeeper_testkit::Matcher;
 use super::checker::Promise;
 use super::driver::Run;
 use super::job::{HOT, Job, Work};
-use crate::fixture::{Bed, PATIENCE, ms};
+use crate::fixture::{Bed, LONG_TIMEOUT, ms};
 
 const LEASE: Duration = ms(800);
 const NAMES: [&str; 2] = [HOT, "warm"];
@@ -44,8 +44,8 @@ async fn run(bed: Bed) {
         may_vanish: true,
         ..Job::new(LEASE, Some(ms(1_500)))
     };
-    let mut run = Run::new(NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(), PATIENCE);
-    let url = bed.forgetful_url() + "&response-limit=300ms";
+    let mut run = Run::new(NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(), LONG_TIMEOUT);
+    let url = bed.forgetful_url() + "&response-timeout=300ms";
     let mut keepers = Vec::new();
     for index in 0..3 {
         keepers.push(Keeper::connect(&url).await.unwrap());

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::checker::Promise;
 use super::driver::Run;
 use super::job::{HOT, Job, Work};
-use crate::fixture::{PATIENCE, ms};
+use crate::fixture::{LONG_TIMEOUT, ms};
 
 pub(super) const LEASE: Duration = ms(2_000);
 
@@ -53,7 +53,7 @@ pub(super) fn run_on(names: &[impl ToString]) -> Run {
 async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
     let group = ReplicatedGroup::builder().failover_timeout(ms(3_000)).start().await;
     // A frozen server must not cost more time than a failover does.
-    let url = format!("{}?connect-limit=1s&response-limit=1s{parameters}", group.url());
+    let url = format!("{}?connect-timeout=1s&response-timeout=1s{parameters}", group.url());
     let (mut run, mut failovers) = (run_on(&[HOT, "warm"]), Vec::new());
     for _ in 0..3 {
         run.add(&Keeper::connect(&url).await.unwrap(), 1);
@@ -61,7 +61,7 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
     let faults = [Fault::Force, Fault::Kill, Fault::Freeze];
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
         sleep(HEALTHY).await;
-        let master = wait_until("a master", PATIENCE, async || group.named_master().await.ok_or("none")).await;
+        let master = wait_until("a master", LONG_TIMEOUT, async || group.named_master().await.ok_or("none")).await;
         let (node, began) = (&group.nodes()[master], boot_time_ns());
         match fault {
             Fault::Force => _ = group.fail_over().await,

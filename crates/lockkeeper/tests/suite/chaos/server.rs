@@ -56,7 +56,7 @@ async fn inject(server: &RedisServer, fault: Fault) {
 }
 
 pub(super) async fn keeper(server: &RedisServer) -> Keeper {
-    Keeper::connect(&(server.url() + "?response-limit=500ms"))
+    Keeper::connect(&(server.url() + "?response-timeout=500ms"))
         .await
         .unwrap()
 }

@@ -9,7 +9,7 @@ use super::checker::Promise;
 use super::driver::Run;
 use super::job::{HOT, Job, SEMAPHORE, Work};
 use crate::faults::session::members::{MemberFault, quick_to_elect, url_from};
-use crate::fixture::{PATIENCE, ms};
+use crate::fixture::{LONG_TIMEOUT, ms};
 
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -64,7 +64,7 @@ pub(super) fn jobs() -> Vec<Job> {
 }
 
 async fn run(store: Store, faults: &[Fault]) {
-    let (ensemble, mut run) = (quick_to_elect(store).await, Run::new(jobs(), PATIENCE));
+    let (ensemble, mut run) = (quick_to_elect(store).await, Run::new(jobs(), LONG_TIMEOUT));
     // A keeper that knows only one member cannot move, so it loses its holds with that member.
     let keepers = [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)].map(|(first, count)| {
         let url = url_from(&ensemble, first, count);
@@ -82,7 +82,7 @@ async fn run(store: Store, faults: &[Fault]) {
 /// While the sessions are open, an entry that was forgotten stays for good.
 pub(super) async fn all_names_become_free(keeper: &Keeper) {
     for name in jobs().iter().flat_map(|job| &job.names) {
-        wait_until("the last entry's removal", PATIENCE, async || {
+        wait_until("the last entry's removal", LONG_TIMEOUT, async || {
             match keeper.inspect(name).await {
                 Ok(found) if found.holders.is_empty() && found.waiting.is_empty() => Ok(()),
                 other => Err(other),

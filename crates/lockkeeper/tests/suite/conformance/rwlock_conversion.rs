@@ -93,7 +93,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
     };
     for error in [error, other_error] {
         assert!(matches!(error, Error::Busy { .. }), "{error:?}");
-        assert!(error.is_contention());
+        assert!(error.is_busy());
     }
     // Both still read.
     assert!(is_busy(&second.try_write().await));

@@ -8,14 +8,14 @@ use lockkeeper_testkit::{RedisServer, Relay, Store, wait_until};
 
 use crate::fixture::{SessionStore, Site};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
     let lock = |number| {
         let mutex = keeper
             .mutex(format!("order:{number:05}"))
-            .lease(Lease::renewed(2 * PATIENCE));
-        async move { mutex.max_wait(PATIENCE).lock().await.unwrap() }
+            .lease(Lease::renewed(2 * LONG_TIMEOUT));
+        async move { mutex.max_wait(LONG_TIMEOUT).lock().await.unwrap() }
     };
     stream::iter(0..count).map(lock).buffer_unordered(64).collect().await
 }
@@ -35,7 +35,7 @@ async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, re
 
     relay.release();
     // If any release were left, the keeper would retry it for minutes after the server is gone.
-    wait_until("all releases", PATIENCE, async || {
+    wait_until("all releases", LONG_TIMEOUT, async || {
         let first = other.scan("order:*").unwrap().next().await;
         matches!(first, Ok(None))
     })

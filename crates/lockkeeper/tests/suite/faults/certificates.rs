@@ -30,7 +30,7 @@ const NAME: &str = "-addext subjectAltName=DNS:store.test";
 /// A server that presents `identity`, and a URL to which parameters can be appended.
 async fn serve(scheme: &str, identity: &Identity) -> Option<(Box<dyn Any + Send>, String)> {
     let authority = Authority::new();
-    let url = |address: SocketAddr| format!("{scheme}://{address}?connect-limit=20s");
+    let url = |address: SocketAddr| format!("{scheme}://{address}?connect-timeout=20s");
     match scheme {
         "rediss" if Need::Tls.is_available() => {
             let builder = RedisServer::builder().config("tls-auth-clients", "no");
@@ -125,7 +125,7 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
     std::fs::copy(issuer.certificate(), authority.file()).unwrap();
     let server = RedisServer::builder().tls(&issuer, &authority).start();
     let url = format!(
-        "rediss://{}?connect-limit=20s&{}",
+        "rediss://{}?connect-timeout=20s&{}",
         server.tls_address(),
         client.parameters()
     );

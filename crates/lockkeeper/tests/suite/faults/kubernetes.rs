@@ -6,7 +6,7 @@ use lockkeeper::{Credentials, Error, HoldState, Keeper, Lease, Refusal, TlsFault
 use lockkeeper_testkit::{KubernetesCluster, Relay, wait_until};
 use serde_json::json;
 
-use crate::fixture::{PATIENCE, soon, spawn, until};
+use crate::fixture::{LONG_TIMEOUT, soon, spawn, until};
 
 const ELECT: [&str; 3] = ["get", "create", "update"];
 
@@ -164,5 +164,5 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
     let (extended, ()) = tokio::join!(leadership.extend(lease), thaw);
     assert!(extended.is_ok() && !standby.is_leader(), "{extended:?}");
     leadership.unlock().await.unwrap();
-    wait_until("the next leader", PATIENCE, async || standby.is_leader()).await;
+    wait_until("the next leader", LONG_TIMEOUT, async || standby.is_leader()).await;
 }

@@ -13,7 +13,7 @@ use lockkeeper_testkit::{
 };
 use redis::cmd;
 
-use crate::fixture::{PATIENCE, hour, hourly, runs};
+use crate::fixture::{LONG_TIMEOUT, hour, hourly, runs};
 
 /// How many runs are under way at once. Most of a run is the pause before a retry.
 const ROUTES: usize = 12;
@@ -41,7 +41,7 @@ const ALL: [Procedure; 8] = {
 impl Procedure {
     /// Only `keeper` loses a reply.
     async fn run(self, keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
-        let rival = other.mutex(name).lease(LEASE).max_wait(PATIENCE);
+        let rival = other.mutex(name).lease(LEASE).max_wait(LONG_TIMEOUT);
         match self {
             Self::Mutex => {
                 let guard = keeper.mutex(name).lease(LEASE).lock().await?;
@@ -57,7 +57,7 @@ impl Procedure {
                 let token = held.token();
                 let (guard, _) = tokio::try_join!(mutex.lock(), async {
                     let is_queued = async || other.inspect(name).await.is_ok_and(|found| !found.waiting.is_empty());
-                    wait_until("the waiter", PATIENCE, is_queued).await;
+                    wait_until("the waiter", LONG_TIMEOUT, is_queued).await;
                     held.unlock().await
                 })?;
                 assert!(guard.token() > token);
@@ -105,7 +105,7 @@ impl Procedure {
             Self::Barrier => {
                 let [first, second] = [keeper, other].map(|keeper| keeper.barrier(name, 2).lease(LONG));
                 let (first, second) = tokio::try_join!(first.wait(), async {
-                    wait_until("the arrival", PATIENCE, async || second.waiting().await == Ok(1)).await;
+                    wait_until("the arrival", LONG_TIMEOUT, async || second.waiting().await == Ok(1)).await;
                     second.wait().await
                 })?;
                 assert_eq!((first.round, first.index, second.index), (second.round, 0, 1));
@@ -158,7 +158,7 @@ async fn run_losing(lost: u64, procedure: Procedure, (url, network): &(String, N
     let bystander = keeper.mutex(format!("beside {name}")).lease(LEASE);
     let bystander = bystander.lock().await.unwrap();
     network.lose_reply(lost);
-    let result = real_time::timeout(PATIENCE, procedure.run(&keeper, other, &name)).await;
+    let result = real_time::timeout(LONG_TIMEOUT, procedure.run(&keeper, other, &name)).await;
     assert!(matches!(result, Ok(Ok(()))), "{name}: {result:?}");
     let replies = network.replies();
     assert!(!matches!(bystander.state(), HoldState::Lost(_)), "{name}");
@@ -186,7 +186,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
 
 async fn in_sessions(store: Store) {
     let ensemble = Ensemble::shared(store).await;
-    let path = ensemble.fresh_root() + "?connect-limit=20s";
+    let path = ensemble.fresh_root() + "?connect-timeout=20s";
     let routes = join_all((0..ROUTES).map(async |_| {
         let relay = ensemble.lossy_relay(0).await;
         (ensemble.url_of(&[relay.address()]) + &path, Network::Session(relay))
@@ -217,7 +217,7 @@ async fn on_zookeeper() {
 #[test(long, multi_thread)]
 async fn on_postgres() {
     let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
-    let query = format!("?lockkeeper-schema={schema}&sslmode=disable&connect-limit=20s");
+    let query = format!("?lockkeeper-schema={schema}&sslmode=disable&connect-timeout=20s");
     let routes = join_all((0..ROUTES / 3).map(async |_| {
         let relay = server.lossy_relay().await;
         (

@@ -54,7 +54,7 @@ async fn work_never_starts_without_the_lock() {
     timeout(SECOND, keeper.mutex("a").carry(never)).await.unwrap_err();
     assert_eq!(keeper.stats().waiting, 0);
     let error = keeper.mutex("a").max_wait(SECOND).carry(never).await.unwrap_err();
-    assert!(error.is_contention() && !error.is_lost(), "{error}");
+    assert!(error.is_busy() && !error.is_lost(), "{error}");
     hourly(&keeper, "a").max_wait(SECOND).carry(never).await.unwrap_err();
 
     keeper.close().await;

@@ -67,7 +67,7 @@ async fn a_polling_pause_without_end_is_one() {
         for mutex in [waiter.mutex("seat"), waiter.fair_mutex("fair")] {
             let mutex = mutex.polling(polling).max_wait(Duration::from_millis(50));
             let reported = soon("the end of the wait", mutex.lock()).await;
-            assert!(reported.is_err_and(|error| error.is_contention()));
+            assert!(reported.is_err_and(|error| error.is_busy()));
         }
     }
 }

@@ -32,7 +32,7 @@ const SHORTEST: [(&str, Duration); 8] = [
     (".max_hold(", LEASE),
     ("--lease\", \"", LEASE),
     ("--lease ", LEASE),
-    ("response-limit=", Duration::from_millis(1_900)),
+    ("response-timeout=", Duration::from_millis(1_900)),
     ("timeout(", WATCHDOG),
     ("wait_until(", WATCHDOG),
 ];
@@ -156,7 +156,7 @@ fn each_kind_of_timed_line_is_found() {
         "assert!(began.elapsed() < SHORT);",
         "mutex.lease(Lease::fixed(SHORT));",
         "mutex.lease(Lease::renewed(length));",
-        "connect(\"?response-limit=1s\");",
+        "connect(\"?response-timeout=1s\");",
         "timeout(ms(50), call).await;",
     ] {
         assert_eq!([count("wire", line), count("timed", line)], [1, 0], "{line}");

@@ -28,7 +28,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::join_all;
 use crate::engine::{
-    Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
+    Answer, Cause, Cursor, Engine, ConnectionKind, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
     StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::{Effect, Error, Refusal};
@@ -52,9 +52,9 @@ impl ClusterEngine {
     }
 
     /// Runs [`Shards::discover`] for a caller that may be outside any tokio runtime.
-    async fn discover(&self, limit: Duration) -> Result<(), StepError> {
+    async fn discover(&self, timeout: Duration) -> Result<(), StepError> {
         let shards = Arc::clone(&self.shards);
-        let work = async move { shards.discover(Instant::now() + limit).await };
+        let work = async move { shards.discover(Instant::now() + timeout).await };
         request_on(&self.shards.keeper, work).await
     }
 }
@@ -63,19 +63,19 @@ impl ClusterEngine {
 fn in_slot(
     shards: Arc<Shards>,
     slot: u16,
-    lane: Lane,
+    connection_kind: ConnectionKind,
     step: Step,
-    limit: Duration,
+    timeout: Duration,
 ) -> BoxFuture<'static, Result<Answer, StepError>> {
     Box::pin(async move {
-        let until = Instant::now() + limit;
+        let until = Instant::now() + timeout;
         let mut engine = shards.master_of(slot, until).await?;
         // A hedge can be redirected after the first request has run.
         let mut may_have_run = false;
         let result = 'redirects: {
             for _ in 0..MAX_REDIRECTS {
-                let limit = until.saturating_duration_since(Instant::now());
-                let result = engine.perform(lane, step.clone(), limit).await;
+                let timeout = until.saturating_duration_since(Instant::now());
+                let result = engine.perform(connection_kind, step.clone(), timeout).await;
                 let error = result.as_ref().map_or_else(Some, renewal_error);
                 may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
                 match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
@@ -103,9 +103,9 @@ fn not_ready(detail: String) -> StepError {
 }
 
 /// A record lives on the master of its own slot. A process may be connected to any master.
-async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration) -> Result<ProcessList, StepError> {
+async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Duration) -> Result<ProcessList, StepError> {
     let shards = &*shards;
-    let until = Instant::now() + limit;
+    let until = Instant::now() + timeout;
     let left = || until.saturating_duration_since(Instant::now());
     let id = match request {
         ProcessRequest::Record(_) => shards.template.process,
@@ -132,22 +132,22 @@ impl Engine for ClusterEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        let limit = (self.shards.template.options.connect_limit + MAP_TIMEOUT) * 2;
-        Box::pin(async move { self.discover(limit).await.map_err(connecting_error) })
+        let timeout = (self.shards.template.options.connect_timeout + MAP_TIMEOUT) * 2;
+        Box::pin(async move { self.discover(timeout).await.map_err(connecting_error) })
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
         let slot = slot_of_step(&step);
-        let work = in_slot(Arc::clone(&self.shards), slot, lane, step, limit);
+        let work = in_slot(Arc::clone(&self.shards), slot, connection_kind, step, timeout);
         Box::pin(on_any_runtime(&self.shards.keeper, work))
     }
 
     /// Scans the masters in turn.
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
             if at.masters.is_empty() {
-                self.discover(limit).await?;
+                self.discover(timeout).await?;
             }
             let masters = self.shards.masters();
             if at.masters.is_empty() {
@@ -159,13 +159,13 @@ impl Engine for ClusterEngine {
                 None => return Err(not_ready("no master of the cluster is known".to_owned())),
             };
             let servers = at.masters.len();
-            let (names, next) = engine.list(Cursor::at(at.clone()), pattern, limit).await?;
+            let (names, next) = engine.list(Cursor::at(at.clone()), pattern, timeout).await?;
             Ok((names, next.or_else(|| at.next_server(servers))))
         })
     }
 
-    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
-        request_on(&self.shards.keeper, processes(Arc::clone(&self.shards), request, limit))
+    fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
+        request_on(&self.shards.keeper, processes(Arc::clone(&self.shards), request, timeout))
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {

@@ -18,7 +18,7 @@ use crate::backend::redis::reply::HostAndPort;
 use crate::backend::redis::server::Server;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
-use crate::base::limits::MIN_POLL_PAUSE;
+use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::base::random::HashMap;
 use crate::base::task;
 use crate::engine::{Cause, Engine, StepError};

@@ -67,12 +67,12 @@ fn a_socket_has_a_login_a_path_and_a_database() {
 #[test]
 fn parameters_are_read() {
     let url = "rediss://host?tls-ca=/etc/my%20ca.pem&tls-cert=/c&tls-key=/k&tls-server-name=redis.internal\
-               &response-limit=250ms&connect-limit=1m&client-name=my%20job%0A&durable=true";
+               &response-timeout=250ms&connect-timeout=1m&client-name=my%20job%0A&durable=true";
     let config = config(url);
-    assert_eq!(config.options.response_limit, Duration::from_millis(250));
-    assert_eq!(config.options.connect_limit, Duration::from_secs(60));
+    assert_eq!(config.options.response_timeout, Duration::from_millis(250));
+    assert_eq!(config.options.connect_timeout, Duration::from_secs(60));
     assert_eq!(config.options.client_name, "my_job_");
-    assert!(config.durable && !self::config("redis://host?durable=false&response-limit=2s").durable);
+    assert!(config.durable && !self::config("redis://host?durable=false&response-timeout=2s").durable);
     let tls = config.options.tls.unwrap();
     assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
     assert_eq!(tls.identity, Some(("/c".into(), "/k".into())));
@@ -181,10 +181,10 @@ fn invalid_values_are_rejected_by_name_in_every_form_of_url() {
     let times = ["", "5", "ms", "0ms", "-1s", "1.5s", "1 s", "5d", "hunter2"];
     let too_long = ["99999999999999999999s", "18446744073709551615h"];
     for (name, values) in [
-        ("connect-limit", &times[..]),
-        ("connect-limit", &too_long),
+        ("connect-timeout", &times[..]),
+        ("connect-timeout", &too_long),
         ("quarantine", &times),
-        ("response-limit", &["0s", "2001ms", "hunter2"]),
+        ("response-timeout", &["0s", "2001ms", "hunter2"]),
         ("replicas", &["", "all", "-1"]),
         ("durable", &["", "1", "yes"]),
         ("require-auth", &["hunter2"]),
@@ -252,7 +252,7 @@ fn a_sentinel_url_is_read_in_full() {
 
 #[test]
 fn the_hosts_of_a_quorum_share_the_parameters_and_keep_their_ports() {
-    let url = "quorum://bob:hunter2@localhost:7001,two,[::1]:7003/4?quarantine=2m&durable=true&connect-limit=300ms";
+    let url = "quorum://bob:hunter2@localhost:7001,two,[::1]:7003/4?quarantine=2m&durable=true&connect-timeout=300ms";
     let Ok(Deployment::Quorum(config)) = Deployment::from_url(url) else {
         panic!("not a quorum")
     };

@@ -28,7 +28,7 @@ impl AdminConnection {
     }
 
     fn until(&self) -> Instant {
-        Instant::now() + self.peer().options.round_trip_limit()
+        Instant::now() + self.peer().options.round_trip_timeout()
     }
 
     pub(crate) async fn request(&self, command: &Cmd) -> Result<Value, Error> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 use super::{Connection, MASTER_CHANGED, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
@@ -41,7 +41,7 @@ impl Connection {
 
     /// Like [`open`](Self::open), but `on_push` gets the push messages and the end of the connection.
     pub(crate) fn open_with_pushes(server: &Arc<Server>, on_push: PushHandler) -> ReplyFuture<'_, Self> {
-        let limit = connect_limit(server);
+        let timeout = connect_timeout(server);
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
             tokio::select! {
@@ -55,13 +55,13 @@ impl Connection {
         let hint = tls.map_or_else(String::new, |tls| {
             format!(" (if this port has no TLS, {})", tls.plain_text_advice())
         });
-        let silence = no_reply("connection", limit);
+        let silence = no_reply("connection", timeout);
         let timed_out = move |_| StepError::not_sent(format!("{}: {silence}{hint}", server.config.server()));
         Box::pin(async move {
             let login = server.config.options.current_login(&server.config.server()).await?;
             let config = server.config.with_login(&login);
             let started = Instant::now();
-            let opened = timeout(limit, opening(config)).await;
+            let opened = time::timeout(timeout, opening(config)).await;
             server.connect_pace.note(started.elapsed());
             opened.map_err(timed_out)?
         })
@@ -113,7 +113,7 @@ impl Connection {
             replies: AtomicU64::new(0),
         };
         if config.learns_uptime() {
-            let until = Instant::now() + connect_limit(server);
+            let until = Instant::now() + connect_timeout(server);
             match connection.request(redis::cmd("INFO").arg("server"), until).await {
                 Err(error) if !error.is_final() => return Err(error),
                 // An error reply is stored too. It leaves the connection usable.
@@ -124,10 +124,10 @@ impl Connection {
     }
 }
 
-fn connect_limit(server: &Server) -> Duration {
+fn connect_timeout(server: &Server) -> Duration {
     server
         .connect_pace
-        .connect_limit(server.config.options.connect_limit, DEFAULT_LEASE)
+        .connect_timeout(server.config.options.connect_timeout, DEFAULT_LEASE)
 }
 
 /// Sets a flag when the driver's task ends, whether the connection broke or the runtime shut down.

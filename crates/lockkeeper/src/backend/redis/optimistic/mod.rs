@@ -12,7 +12,7 @@ use self::transaction::Transaction;
 use super::pool::Pool;
 use super::server::Server;
 use crate::base::lease::whole_milliseconds;
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::error::Error;
 
 /// How many connections are kept for the next update.

@@ -101,7 +101,7 @@ impl Transaction {
 
     /// Sends a pipeline. `effect` is what the error reports if no reply arrives.
     async fn send(&self, commands: &Pipeline, effect: Effect) -> Result<Vec<Value>, Error> {
-        let until = Instant::now() + self.connection.server.config.options.response_limit;
+        let until = Instant::now() + self.connection.server.config.options.response_timeout;
         let replies = self.connection.request_all(commands, until).await;
         replies.map_err(|error| failed(error.cause, effect))
     }

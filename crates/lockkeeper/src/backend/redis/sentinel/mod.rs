@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Value;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time;
 
 use super::config::{RedisConfig, SentinelConfig};
 use super::endpoint::{Endpoint, connect};
@@ -141,16 +141,16 @@ impl Sentinels {
             }
         };
         let group = self.config.server();
-        let limit = self.query_limit();
+        let timeout = self.query_timeout();
         let timed_out =
-            move |_| StepError::not_sent(format!("timed out after {limit:?} waiting for a sentinel of {group}"));
-        Box::pin(async move { timeout(limit, reply).await.map_err(timed_out)? })
+            move |_| StepError::not_sent(format!("timed out after {timeout:?} waiting for a sentinel of {group}"));
+        Box::pin(async move { time::timeout(timeout, reply).await.map_err(timed_out)? })
     }
 
     /// The time limit for connecting to one sentinel and getting its reply.
-    fn query_limit(&self) -> Duration {
+    fn query_timeout(&self) -> Duration {
         let options = &self.config.options;
-        options.connect_limit.min(options.response_limit) / 2
+        options.connect_timeout.min(options.response_timeout) / 2
     }
 
     /// Records the result of a lookup. If the master has changed, retires the old endpoint.

@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
 use crate::backend::redis::reply::text;
-use crate::base::limits::Backoff;
-use crate::base::limits::PING_INTERVAL;
+use crate::base::timeouts::Backoff;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task::spawn;
 
@@ -86,11 +86,11 @@ impl Sentinels {
             let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
-        let mut driver = timeout(self.query_limit(), subscribing).await.ok()??;
+        let mut driver = timeout(self.query_timeout(), subscribing).await.ok()??;
         // The client missed any announcement that was published before it subscribed.
         self.recheck.notify_one();
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
-            let reply = timeout(self.query_limit(), driver.multiplexed.send_packed_command(&cmd("PING"))).await;
+            let reply = timeout(self.query_timeout(), driver.multiplexed.send_packed_command(&cmd("PING"))).await;
             if !matches!(reply, Ok(Ok(_))) {
                 break;
             }

@@ -20,7 +20,7 @@ impl Replicated {
             .start()
             .await;
         let keeper = Keeper::start();
-        let url = format!("{}?replicas=1&response-limit=800ms", group.nodes()[0].url());
+        let url = format!("{}?replicas=1&response-timeout=800ms", group.nodes()[0].url());
         let config = RedisConfig::from_url(&url).unwrap();
         let engine = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone())
             .await
@@ -34,7 +34,7 @@ impl Replicated {
 
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {
         let engine: &dyn Engine = &*self.engine;
-        Ok(engine.ask(Lane::Foreground, acquire.clone(), LIMIT).await?.reply)
+        Ok(engine.ask(ConnectionKind::Foreground, acquire.clone(), LIMIT).await?.reply)
     }
 }
 
@@ -67,9 +67,9 @@ async fn a_repeat_on_another_connection_is_no_confirmation() {
         }
         assert!(acquire.requests.is_open(), "it is to be undone");
         assert_eq!(acquire.requests.open_until(), 0, "nothing more can come of it");
-        stage.group.mend_link(1).await;
+        stage.group.restore_link(1).await;
         // On a busy machine the replica may confirm too late.
-        let confirmed = wait_until("a confirmation", PATIENCE, async || stage.acquire(&acquire).await).await;
+        let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await;
         assert!(matches!(confirmed, Acquired::Granted { .. }), "{confirmed:?}");
         // A refusal needs no confirmation.
         stage.group.cut_link(1);

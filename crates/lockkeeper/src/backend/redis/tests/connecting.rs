@@ -43,7 +43,7 @@ async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
     let keeper = Keeper::start();
     // The kernel accepts the connection, but no reply follows.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("redis://{}?connect-limit=200ms", silent.local_addr().unwrap());
+    let url = format!("redis://{}?connect-timeout=200ms", silent.local_addr().unwrap());
     let config = RedisConfig::from_url(&url).unwrap();
     let connecting = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone());
     let error = tokio::time::timeout(Duration::from_secs(2), connecting)
@@ -98,8 +98,8 @@ async fn a_server_with_too_many_clients_reports_it() {
     let keeper = Keeper::start();
     // Set the limit from the one allowed connection. Connections that have just closed may still count.
     let mut full = server.connection().await;
-    let mut limit = redis::cmd("CONFIG");
-    let () = limit
+    let mut timeout = redis::cmd("CONFIG");
+    let () = timeout
         .arg("SET")
         .arg("maxclients")
         .arg(1)
@@ -143,7 +143,7 @@ async fn connections_are_named_and_speak_resp3() {
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
     stage.granted(&asking(&target, &owner)).await;
     let subscription = stage.engine.listen(target.channel());
-    tokio::time::timeout(PATIENCE, subscription.channel().becomes_live())
+    tokio::time::timeout(LONG_TIMEOUT, subscription.channel().becomes_live())
         .await
         .unwrap();
     let clients = stage.server.client_list().await;

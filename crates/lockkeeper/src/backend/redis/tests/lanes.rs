@@ -18,7 +18,7 @@ async fn ours(stage: &Stage) -> usize {
 
 /// A slow attempt to connect is hedged, so a spare connection may exist for a moment.
 async fn ours_become(stage: &Stage, wanted: usize) {
-    wait_until("the number of connections", PATIENCE, async || {
+    wait_until("the number of connections", LONG_TIMEOUT, async || {
         let found = ours(stage).await;
         if found == wanted { Ok(()) } else { Err(found) }
     })
@@ -46,7 +46,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
         stage.release(&target, &owner).await.unwrap();
     };
     assert_eq!(stage.counting(cycle).await.1, 2);
-    stage.engine.perform(Lane::Background, step("b"), LIMIT).await.unwrap();
+    stage.engine.perform(ConnectionKind::Background, step("b"), LIMIT).await.unwrap();
     ours_become(&stage, 2).await;
 }
 
@@ -54,7 +54,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
 async fn on_the_keepers_runtime_there_is_one_connection() {
     let stage = Stage::new().await;
     let engine = Arc::clone(&stage.engine);
-    let call = async move { engine.perform(Lane::Foreground, step("a"), LIMIT).await };
+    let call = async move { engine.perform(ConnectionKind::Foreground, step("a"), LIMIT).await };
     stage.keeper.handle().spawn(call).await.unwrap().unwrap();
     ours_become(&stage, 1).await;
 }
@@ -66,7 +66,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         let engine = Arc::clone(&stage.engine);
         let work = move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-            let outcome = runtime.block_on(engine.perform(Lane::Foreground, step(&format!("lock{number}")), LIMIT));
+            let outcome = runtime.block_on(engine.perform(ConnectionKind::Foreground, step(&format!("lock{number}")), LIMIT));
             drop(runtime);
             outcome
         };
@@ -94,17 +94,17 @@ async fn without_a_runtime_the_keepers_does_the_work() {
     let engine = Arc::clone(&stage.engine);
     let (sender, receiver) = mpsc::channel();
     let caller = thread::spawn(move || {
-        let mut call = engine.perform(Lane::Foreground, step("a"), LIMIT);
+        let mut call = engine.perform(ConnectionKind::Foreground, step("a"), LIMIT);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         let outcome = loop {
             match call.as_mut().poll(&mut Context::from_waker(&waker)) {
                 Poll::Ready(outcome) => break outcome,
-                Poll::Pending => thread::park_timeout(PATIENCE),
+                Poll::Pending => thread::park_timeout(LONG_TIMEOUT),
             }
         };
         drop(sender.send(outcome));
     });
-    let outcome = tokio::task::spawn_blocking(move || receiver.recv_timeout(PATIENCE))
+    let outcome = tokio::task::spawn_blocking(move || receiver.recv_timeout(LONG_TIMEOUT))
         .await
         .unwrap()
         .unwrap();

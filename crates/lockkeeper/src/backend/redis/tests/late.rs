@@ -35,16 +35,16 @@ async fn a_request_outside_of_its_window_does_nothing() {
         .connection(Instant::now() + LIMIT)
         .await
         .unwrap();
-    let limit = 10_000_000;
+    let timeout = 10_000_000;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         let now = server_time(&stage).await;
         for (use_by, status) in [
             (now - 1, Status::Late),
-            (now + 10 * limit, Status::Late),
-            (now + limit, Status::Done),
+            (now + 10 * timeout, Status::Late),
+            (now + timeout, Status::Done),
         ] {
-            let window = Window { use_by, limit };
+            let window = Window { use_by, timeout };
             let (script, command) = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             let told = ScriptReply::parse(&reply).unwrap();
@@ -58,11 +58,11 @@ async fn a_request_outside_of_its_window_does_nothing() {
         stage.ask::<u64>(&["PEXPIRE", target.name.as_str(), "5000"]).await;
         for (use_by, status) in [
             (now - 1, Status::Late),
-            (server_time(&stage).await + 10 * limit, Status::Late),
-            (server_time(&stage).await + limit, Status::Done),
+            (server_time(&stage).await + 10 * timeout, Status::Late),
+            (server_time(&stage).await + timeout, Status::Done),
         ] {
             let entries = [renewing(&target, &owner)];
-            let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, limit });
+            let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, timeout });
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = stage.ask(&["PTTL", target.name.as_str()]).await;
@@ -84,13 +84,13 @@ async fn one_refusal_corrects_a_wrong_estimate() {
     let stage = Stage { engine, keeper, server };
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
 
-    let ask = || stage.acquire_on(Lane::Background, asking(&target, &owner));
+    let ask = || stage.acquire_on(ConnectionKind::Background, asking(&target, &owner));
     ask().await.unwrap();
     // Only the client's clock advances.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let late = asking(&target, &owner);
     assert_eq!(
-        stage.acquire_on(Lane::Background, late.clone()).await,
+        stage.acquire_on(ConnectionKind::Background, late.clone()).await,
         Err(StepError::none(Cause::Late))
     );
     assert_eq!(late.requests.open_until(), 0, "a refused copy can do nothing more");
@@ -99,7 +99,7 @@ async fn one_refusal_corrects_a_wrong_estimate() {
     // A renewal corrects the estimate and retries by itself.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let renewal = renewing(&target, &owner);
-    let answer = stage.perform_on(Lane::Background, renewal, LIMIT).await.unwrap();
+    let answer = stage.perform_on(ConnectionKind::Background, renewal, LIMIT).await.unwrap();
     assert_eq!(answer.reply, Renewed::Held);
 }
 

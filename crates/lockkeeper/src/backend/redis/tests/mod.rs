@@ -33,7 +33,7 @@ use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Answer, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Lane, Layout, Release,
+    Acquire, Acquired, Answer, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, ConnectionKind, Layout, Release,
     Released, Renew, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
 };
 use crate::error::Error;
@@ -41,7 +41,7 @@ use crate::error::Error;
 const BOTH: [Layout; 2] = [Layout::Redisson, Layout::Plain];
 
 /// Longer than anything a test waits for.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The response limit, unless a test is about it.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -116,11 +116,11 @@ impl Stage {
     }
 
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {
-        self.acquire_on(Lane::Foreground, acquire.clone()).await
+        self.acquire_on(ConnectionKind::Foreground, acquire.clone()).await
     }
 
-    async fn acquire_on(&self, lane: Lane, acquire: Acquire) -> Result<Acquired, StepError> {
-        Ok(self.perform_on(lane, acquire, LIMIT).await?.reply)
+    async fn acquire_on(&self, connection_kind: ConnectionKind, acquire: Acquire) -> Result<Acquired, StepError> {
+        Ok(self.perform_on(connection_kind, acquire, LIMIT).await?.reply)
     }
 
     async fn granted(&self, acquire: &Acquire) -> (u64, u32) {
@@ -166,17 +166,17 @@ impl Stage {
     }
 
     async fn perform<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
-        self.perform_on(Lane::Foreground, step, LIMIT).await
+        self.perform_on(ConnectionKind::Foreground, step, LIMIT).await
     }
 
     async fn perform_on<S: TypedStep>(
         &self,
-        lane: Lane,
+        connection_kind: ConnectionKind,
         step: S,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
         let engine: &dyn Engine = &*self.engine;
-        engine.ask(lane, step, limit).await
+        engine.ask(connection_kind, step, timeout).await
     }
 }
 

@@ -184,9 +184,9 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
 async fn no_planted_key_makes_a_script_run_long() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
-    let limit = MOST_WORK.as_micros().to_string();
+    let timeout = MOST_WORK.as_micros().to_string();
     // Identify a slow script through the slow log, instead of failing on BUSY replies.
-    for (setting, value) in [("slowlog-log-slower-than", &*limit), ("lua-time-limit", "0")] {
+    for (setting, value) in [("slowlog-log-slower-than", &*timeout), ("lua-time-limit", "0")] {
         let () = stage.ask(&["CONFIG", "SET", setting, value]).await;
     }
     let mut found = Vec::new();

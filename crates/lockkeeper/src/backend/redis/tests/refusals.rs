@@ -7,7 +7,7 @@ use crate::error::{Effect, Refusal};
 
 /// Waits until acquiring a free name is refused, and returns the refusal.
 async fn refusal(stage: &Stage, name: &str) -> (Refusal, Effect, String) {
-    lockkeeper_testkit::wait_until("a refusal", PATIENCE, async || {
+    lockkeeper_testkit::wait_until("a refusal", LONG_TIMEOUT, async || {
         match stage.acquire(&asking(&target(Layout::Redisson, name), &owner())).await {
             Err(StepError {
                 cause: Cause::Refused(refusal, text),

@@ -48,7 +48,7 @@ async fn a_restarted_server_is_used_again() {
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
     let (first, _) = stage.granted(&asking(&target, &owner)).await;
     stage.server.restart_empty();
-    let again = lockkeeper_testkit::wait_until("a grant", PATIENCE, async || {
+    let again = lockkeeper_testkit::wait_until("a grant", LONG_TIMEOUT, async || {
         match stage.acquire(&asking(&target, &super::owner())).await {
             Ok(Acquired::Granted { first_token, .. }) => Ok(first_token),
             other => Err(other),

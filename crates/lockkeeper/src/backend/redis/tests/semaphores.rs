@@ -226,7 +226,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let left = stage.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| (1..=1_000).contains(&left)), "{left:?}");
     let next = ids(1);
-    let granted = wait_until("the end of the short one", PATIENCE, async || {
+    let granted = wait_until("the end of the short one", LONG_TIMEOUT, async || {
         matches!(
             stage.acquire(&leased(&target, &next, 30_000)).await,
             Ok(Acquired::Granted { .. })
@@ -298,7 +298,7 @@ async fn any_next_step_reclaims_expired_permits() {
     let (kept, ended) = (ids(3), ids(3));
     stage.granted(&leased(&target, &kept, 30_000)).await;
     stage.granted(&leased(&target, &ended, 1)).await;
-    wait_until("three have ended", PATIENCE, async || {
+    wait_until("three have ended", LONG_TIMEOUT, async || {
         operate(&stage, &target, Action::CountPermits).await
             == Outcome::Permits {
                 available: 7,
@@ -329,7 +329,7 @@ async fn renewal_moves_ends_on_and_takes_nothing_again() {
     let (held, ended, unknown) = (ids(2), ids(2), ids(1));
     stage.granted(&leased(&target, &held, 5_000)).await;
     stage.granted(&leased(&target, &ended, 1)).await;
-    wait_until("two have ended", PATIENCE, async || {
+    wait_until("two have ended", LONG_TIMEOUT, async || {
         operate(&stage, &target, Action::CountPermits).await
             == Outcome::Permits {
                 available: 8,

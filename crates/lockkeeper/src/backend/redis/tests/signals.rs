@@ -5,11 +5,11 @@ use std::time::Instant;
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use super::*;
-use crate::base::limits::PING_INTERVAL;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, Subscription};
 
 async fn live(channel: &Channel) {
-    tokio::time::timeout(PATIENCE, channel.becomes_live())
+    tokio::time::timeout(LONG_TIMEOUT, channel.becomes_live())
         .await
         .expect("the channel to be live");
 }
@@ -21,7 +21,7 @@ async fn subscribed(stage: &Stage, name: &str) -> Subscription {
 }
 
 async fn changed(channel: &Channel, seen: u64) {
-    tokio::time::timeout(PATIENCE, channel.changed(seen))
+    tokio::time::timeout(LONG_TIMEOUT, channel.changed(seen))
         .await
         .expect("a signal");
 }
@@ -34,7 +34,7 @@ async fn is_delivered(stage: &Stage, channel: &Channel) {
 }
 
 async fn channels_become(stage: &Stage, wanted: &[&str]) {
-    wait_until("the subscriptions on the server", PATIENCE, async || {
+    wait_until("the subscriptions on the server", LONG_TIMEOUT, async || {
         let mut channels = stage.server.pubsub_channels().await;
         channels.sort();
         if channels == wanted { Ok(()) } else { Err(channels) }
@@ -81,7 +81,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
 async fn probes_are_sent_only_while_a_caller_waits() {
     let stage = Stage::on(RedisServer::start(), |config| config).await;
     let subscription = subscribed(&stage, "a").await;
-    wait_until("two probes", PATIENCE, async || stage.server.calls("ping").await >= 2).await;
+    wait_until("two probes", LONG_TIMEOUT, async || stage.server.calls("ping").await >= 2).await;
     // A probe that takes longer than a heartbeat replaces the connection.
     live(subscription.channel()).await;
     drop(subscription);
@@ -109,7 +109,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     let began = Instant::now();
     hole.fired().await;
     changed(channel, seen).await;
-    wait_until("the channel to be doubted", PATIENCE, async || !channel.is_live()).await;
+    wait_until("the channel to be doubted", LONG_TIMEOUT, async || !channel.is_live()).await;
     // The first interval has had traffic, the second ends with a ping, and the third without its reply.
     assert_in_time!(began.elapsed() < PING_INTERVAL * 5, "{:?}", began.elapsed());
     hole.remove();
@@ -213,7 +213,7 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
     drop(engine);
     is_delivered_on(&server, subscription.channel()).await;
     drop(subscription);
-    wait_until("the connections to be closed", PATIENCE, async || {
+    wait_until("the connections to be closed", LONG_TIMEOUT, async || {
         let clients = server.client_list().await;
         match clients
             .iter()

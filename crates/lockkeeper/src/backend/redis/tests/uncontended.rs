@@ -45,7 +45,7 @@ fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
 async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
     let other = connecting(&stage.server.url(), &stage.keeper).await.unwrap();
     let engine: &dyn Engine = &*other;
-    engine.ask(Lane::Background, step, PATIENCE).await.unwrap().reply
+    engine.ask(ConnectionKind::Background, step, LONG_TIMEOUT).await.unwrap().reply
 }
 
 /// Most pairs are uncontended, so each further command slows down most users.
@@ -130,8 +130,8 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
     let requests_for = async |name: &str| {
         let (before, step) = (engine.round_trips(), asking(&target(Layout::Redisson, name), &owner()));
         // The two clocks drift apart, which a long limit tolerates.
-        let limit = Duration::from_secs(600);
-        engine.ask(Lane::Background, step, limit).await.unwrap();
+        let timeout = Duration::from_secs(600);
+        engine.ask(ConnectionKind::Background, step, timeout).await.unwrap();
         engine.round_trips() - before
     };
     assert_eq!(requests_for("busy").await, 1);
@@ -170,7 +170,7 @@ async fn a_queued_waiter_unknown_to_the_holder_gets_the_lock() {
     assert_eq!(unlock(&stage, &hold).await, FREED);
     assert_eq!(stage.inspect(&hold.target).await.holders[0].owner.as_str(), "waiter:1");
     let is_told = async || matches!(subscription.channel().next_notice(), Some(Notice::Granted(..)));
-    wait_until("the hand-off message", PATIENCE, is_told).await;
+    wait_until("the hand-off message", LONG_TIMEOUT, is_told).await;
 }
 
 #[test(wire)]
@@ -279,7 +279,7 @@ async fn a_busy_name_waits_for_replicas_only_once() {
     let config = RedisConfig::from_url(&url).unwrap();
     let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
-    let refused = engine.ask(Lane::Background, asking(&step.target, &owner()), 6 * PATIENCE);
+    let refused = engine.ask(ConnectionKind::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
     assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
     assert_eq!(stage.server.calls("wait").await, 1);
 }

@@ -14,8 +14,8 @@ fn is_unreachable(outcome: &Result<Acquired, StepError>, effect: Effect) -> bool
     matches!(outcome, Err(error) if error.is_unanswered() && error.effect == effect)
 }
 
-async fn acquire_within(stage: &Stage, acquire: &Acquire, limit: Duration) -> Result<Acquired, StepError> {
-    Ok(stage.perform_on(Lane::Foreground, acquire.clone(), limit).await?.reply)
+async fn acquire_within(stage: &Stage, acquire: &Acquire, timeout: Duration) -> Result<Acquired, StepError> {
+    Ok(stage.perform_on(ConnectionKind::Foreground, acquire.clone(), timeout).await?.reply)
 }
 
 /// The caller gives up on a frozen server. The request must have no effect when the server resumes.
@@ -32,15 +32,15 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
 
         stage.server.freeze();
         let acquire = asking(&target(layout, "a"), &owner());
-        let limit = Duration::from_millis(150);
+        let timeout = Duration::from_millis(150);
         let began = Instant::now();
-        let outcome = acquire_within(&stage, &acquire, limit).await;
+        let outcome = acquire_within(&stage, &acquire, timeout).await;
         assert_in_time!(began.elapsed() < LIMIT);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let use_by = acquire.requests.open_until();
         assert!(use_by > 0, "the request is still in flight");
         // A rougher estimate of the server's clock makes the use-by time later. The server shares this machine's clock.
-        wait_until("its use-by to pass", PATIENCE, async || {
+        wait_until("its use-by to pass", LONG_TIMEOUT, async || {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             if now.as_micros() > use_by.into() {
                 Ok(())
@@ -51,7 +51,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         .await;
         stage.server.thaw();
 
-        wait_until("the request to run", PATIENCE, async || {
+        wait_until("the request to run", LONG_TIMEOUT, async || {
             match stage.server.calls("evalsha").await - calls {
                 1 => Ok(()),
                 other => Err(other),
@@ -124,7 +124,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     stage.server.kill();
     let began = Instant::now();
     // The first call may still use the connection that was just closed.
-    wait_until("a refusal that surely did nothing", PATIENCE, async || {
+    wait_until("a refusal that surely did nothing", LONG_TIMEOUT, async || {
         let outcome = stage.acquire(&asking(&target, &owner)).await;
         if is_unreachable(&outcome, Effect::None) {
             Ok(())
@@ -142,7 +142,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
         assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
     stage.server.restart_empty();
-    wait_until("a grant", PATIENCE, async || {
+    wait_until("a grant", LONG_TIMEOUT, async || {
         stage.acquire(&asking(&target, &owner)).await
     })
     .await;
@@ -161,7 +161,7 @@ async fn many_callers_share_one_attempt_to_connect() {
     let stage = &stage;
     let calls = (0..100).map(|number| async move {
         let acquire = asking(&target(Layout::Redisson, &format!("lock{number}")), &owner());
-        wait_until("a grant", PATIENCE, async || stage.acquire(&acquire).await).await
+        wait_until("a grant", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await
     });
     futures_util::future::join_all(calls).await;
     let made = proxy.connections() - before;
@@ -173,23 +173,23 @@ async fn many_callers_share_one_attempt_to_connect() {
 async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let limit = Duration::from_millis(500);
-    let url = format!("{}?response-limit={limit:?}", proxy.url());
+    let timeout = Duration::from_millis(500);
+    let url = format!("{}?response-timeout={timeout:?}", proxy.url());
     let stage = Stage::through(server, &url, |config| config).await;
     let warm = target(Layout::Redisson, "warm");
-    let warm_up = async || acquire_within(&stage, &asking(&warm, &owner()), limit).await;
-    wait_until("a connection", PATIENCE, warm_up).await;
+    let warm_up = async || acquire_within(&stage, &asking(&warm, &owner()), timeout).await;
+    wait_until("a connection", LONG_TIMEOUT, warm_up).await;
     let hole = proxy.on(Matcher::command("EVALSHA")).black_hole();
     let mut unanswered = 0;
     let began = Instant::now();
-    while acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), limit)
+    while acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), timeout)
         .await
         .is_err()
     {
         unanswered += 1;
         // From now on, only connections that are already black-holed fail.
         hole.remove();
-        assert_in_time!(began.elapsed() < PATIENCE, "the connection is never replaced");
+        assert_in_time!(began.elapsed() < LONG_TIMEOUT, "the connection is never replaced");
     }
     assert!((1..=2).contains(&unanswered), "{unanswered}");
 }
@@ -198,16 +198,16 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
 async fn the_limit_covers_connecting_too() {
     let stage = Stage::new().await;
     stage.server.freeze();
-    let limit = Duration::from_millis(100);
+    let timeout = Duration::from_millis(100);
     // The foreground connection does not exist yet. The kernel accepts it, but no reply follows.
     for _ in 0..3 {
         let began = Instant::now();
-        let outcome = acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), limit).await;
+        let outcome = acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), timeout).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
         assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
     stage.server.thaw();
-    wait_until("a grant", PATIENCE, async || {
+    wait_until("a grant", LONG_TIMEOUT, async || {
         stage.acquire(&asking(&target(Layout::Redisson, "a"), &owner())).await
     })
     .await;
@@ -221,7 +221,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
     stage.granted(&asking(&target, &owner())).await;
     for round in 0..200_u64 {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
-        let call = stage.engine.perform(Lane::Foreground, impatient.clone().into(), LIMIT);
+        let call = stage.engine.perform(ConnectionKind::Foreground, impatient.clone().into(), LIMIT);
         // untimed: the call may be dropped at any point, or not at all.
         let dropped = tokio::time::timeout(Duration::from_micros(round * 3), call)
             .await
@@ -251,5 +251,5 @@ async fn a_broken_connection_is_reported_but_a_failed_handshake_is_not() {
     let _pooled = Pool::new(&engine.server, keeper.handle(), 1).open().await.unwrap();
     assert_eq!(disconnections.notified().now_or_never(), None);
     proxy.reset_all();
-    tokio::time::timeout(PATIENCE, disconnections.notified()).await.unwrap();
+    tokio::time::timeout(LONG_TIMEOUT, disconnections.notified()).await.unwrap();
 }

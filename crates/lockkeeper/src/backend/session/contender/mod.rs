@@ -22,8 +22,8 @@ use super::snapshot::{Entry, TokenBlock};
 use super::store::{SessionFuture, WatchEvent};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
-use crate::base::limits::Backoff;
-use crate::base::limits::MIN_POLL_PAUSE;
+use crate::base::timeouts::Backoff;
+use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::base::lock;
 use crate::engine::{Acquire, Acquired, Busy, Released, RemovalNotice, Renewed, StepError};
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{Contender, Standing, lease_of};
 use crate::backend::session::snapshot::Entry;
 use crate::backend::session::store::{Committed, MAX_ENTRIES_PER_COMMIT, NameChange, Session};
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::engine::StepError;
 use crate::error::Effect;
 

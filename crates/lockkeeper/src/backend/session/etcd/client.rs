@@ -22,7 +22,7 @@ use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::limits::{NO_REPLY_AFTER, ReplyPace, hedge_delay};
+use crate::base::timeouts::{NO_REPLY_AFTER, ReplyPace, hedge_delay};
 use crate::base::lock;
 use crate::connect::{HostSearch, Race};
 use crate::engine::{Cause, StepError};
@@ -90,13 +90,13 @@ impl EtcdClient {
 
     /// How long the client waits for a reply before it also tries something else.
     fn hedge_delay(&self) -> Duration {
-        hedge_delay(self.config.options.response_limit.min(lock(&self.timeouts).0 / 4))
+        hedge_delay(self.config.options.response_timeout.min(lock(&self.timeouts).0 / 4))
     }
 
     /// How long the client waits for a reply before it gives up the connection.
-    pub(super) fn reply_limit(&self) -> Duration {
+    pub(super) fn reply_timeout(&self) -> Duration {
         self.reply_pace
-            .silence_limit(self.config.options.response_limit, lock(&self.timeouts).1)
+            .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).1)
     }
 
     /// Sends a request that changes no key.
@@ -111,7 +111,7 @@ impl EtcdClient {
 
     /// Sends a request. If the member fails early and the request had no effect, the next member gets it.
     async fn call<R: Rpc>(&self, request: R, is_write: bool) -> Result<R::Response, StepError> {
-        let mut retry_until = Some(Instant::now() + self.config.options.response_limit);
+        let mut retry_until = Some(Instant::now() + self.config.options.response_timeout);
         loop {
             let connection = self.connection().await?;
             let _permit = self.in_flight.acquire().await;
@@ -144,7 +144,7 @@ impl EtcdClient {
         if connection.is_retired() {
             return Err(StepError::none(connection.retired().await));
         }
-        let limit = self.reply_limit();
+        let timeout = self.reply_timeout();
         let term = connection.term();
         let sent = Instant::now();
         // Requests that a member forwarded to a lost leader are never answered.
@@ -160,7 +160,7 @@ impl EtcdClient {
             result = requests => result,
             cause = connection.retired() => Err(StepError::possible(cause)),
             () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
-            () = sleep(limit) => Err(StepError::no_answer( &connection.address, limit)),
+            () = sleep(timeout) => Err(StepError::no_answer( &connection.address, timeout)),
         };
         self.reply_pace.note_if_longer(sent.elapsed());
         if let Err(error) = &result
@@ -212,21 +212,21 @@ impl EtcdClient {
     async fn connect(&self, old: Option<&MemberConnection>, token: AuthToken) -> MemberSearch {
         let started = Instant::now();
         let (shortest, longest) = *lock(&self.timeouts);
-        let mut limit = self
+        let mut timeout = self
             .connect_pace
-            .connect_limit(self.config.options.connect_limit, longest);
+            .connect_timeout(self.config.options.connect_timeout, longest);
         if old.is_some_and(|old| !old.is_retired()) {
             // A slow member must have the time to answer its probe.
-            limit = limit.max(self.reply_limit());
+            timeout = timeout.max(self.reply_timeout());
         }
         let search = HostSearch {
             hosts: &self.config.members,
             previous: old.map(|old| &old.address),
             first: 0,
-            stagger: self.hedge_delay().min(self.config.options.connect_limit / 4),
+            stagger: self.hedge_delay().min(self.config.options.connect_timeout / 4),
             // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
             repeat_after: (shortest / 8).max(NO_REPLY_AFTER),
-            limit,
+            timeout,
         };
         let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
         let result = search.run(open).await;
@@ -267,19 +267,19 @@ mod tests {
     #[test(stores)]
     async fn a_quick_read_keeps_the_limit_that_a_slow_write_has_raised() {
         let server = Ensemble::shared(Store::Etcd).await;
-        let url = with_parameters(&server.url_of(&server.addresses()), "connect-limit=30s");
+        let url = with_parameters(&server.url_of(&server.addresses()), "connect-timeout=30s");
         let client = EtcdClient::new(&SessionConfig::from_url(&url, &UrlSyntax::ETCD).unwrap());
         client.serve_session(Duration::from_secs(3_600));
-        let usual = client.reply_limit();
+        let usual = client.reply_timeout();
         // A write of this length raises the limit to its maximum, so even a slow read cannot change it.
         client.reply_pace.note(Duration::from_secs(60));
-        let raised = client.reply_limit();
+        let raised = client.reply_timeout();
         assert!(raised > usual, "{raised:?}");
         let request = RangeRequest {
             key: b"absent".to_vec(),
             ..RangeRequest::default()
         };
         client.read(request).await.unwrap();
-        assert_eq!(client.reply_limit(), raised);
+        assert_eq!(client.reply_timeout(), raised);
     }
 }

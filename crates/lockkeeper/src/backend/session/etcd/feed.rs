@@ -18,7 +18,7 @@ use super::feed_table::{Feed, FeedTable, Feeds};
 use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::mirror::KeyMirror;
 use super::txn::end_of;
-use crate::base::limits::PING_INTERVAL;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task;
 

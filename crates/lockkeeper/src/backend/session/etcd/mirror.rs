@@ -131,8 +131,8 @@ impl KeyMirror {
     }
 
     /// Waits until the keys are loaded, and returns their revision.
-    pub(super) async fn revision(&self, limit: Duration) -> Result<i64, StepError> {
-        self.catch_up(limit, |state| Some(state.revision)).await
+    pub(super) async fn revision(&self, reply_timeout: Duration) -> Result<i64, StepError> {
+        self.catch_up(reply_timeout, |state| Some(state.revision)).await
     }
 
     /// Returns the revision and the keys, once they agree with the census and include the session's own writes.
@@ -140,18 +140,18 @@ impl KeyMirror {
         &self,
         census: KeyCensus,
         excerpt_for: Option<&Owner>,
-        limit: Duration,
+        reply_timeout: Duration,
     ) -> Result<(i64, Vec<KeyValue>), StepError> {
         let changed = census.changed.max(lock(&self.state).written);
         let read = |state: &MirroredKeys| {
             let agrees = state.revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
             (state.revision >= changed && agrees).then(|| (state.revision, state.copy(excerpt_for)))
         };
-        self.catch_up(limit, read).await
+        self.catch_up(reply_timeout, read).await
     }
 
     /// Waits for events that are known to be on their way. The mirror ends if none arrives within `limit`.
-    async fn catch_up<T>(&self, limit: Duration, read: impl Fn(&MirroredKeys) -> Option<T>) -> Result<T, StepError> {
+    async fn catch_up<T>(&self, reply_timeout: Duration, read: impl Fn(&MirroredKeys) -> Option<T>) -> Result<T, StepError> {
         loop {
             let progress = self.progress.notified();
             {
@@ -162,8 +162,8 @@ impl KeyMirror {
                 }
             }
             // The requests that load the keys have limits of their own.
-            if timeout(limit, progress).await.is_err() && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_)) {
-                self.end(StepError::none(Cause::NoReply("watch event".to_owned(), limit)));
+            if timeout(reply_timeout, progress).await.is_err() && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_)) {
+                self.end(StepError::none(Cause::NoReply("watch event".to_owned(), reply_timeout)));
             }
         }
     }

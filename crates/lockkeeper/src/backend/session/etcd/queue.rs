@@ -110,8 +110,8 @@ impl EtcdClient {
     }
 
     async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
-        let (mirror, limit) = (self.mirror(&change.name), self.reply_limit());
-        let mirrored = mirror.revision(limit).await?;
+        let (mirror, timeout) = (self.mirror(&change.name), self.reply_timeout());
+        let mirrored = mirror.revision(timeout).await?;
         // The number of keys alone would miss that one was added and another removed.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
@@ -122,7 +122,7 @@ impl EtcdClient {
                 changed: found.kvs.first().map_or(0, |newest| newest.mod_revision),
             };
         }
-        mirror.read(census, change.excerpt_for.as_ref(), limit).await
+        mirror.read(census, change.excerpt_for.as_ref(), timeout).await
     }
 }
 

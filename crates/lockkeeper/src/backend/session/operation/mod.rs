@@ -24,7 +24,7 @@ use super::{SessionEngine, barrier, record, reply_of};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;

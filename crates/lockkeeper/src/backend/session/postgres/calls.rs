@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 use super::connection::PostgresConnection;
 use super::copy::{TableCopy, copy_tables};
@@ -24,7 +24,7 @@ use super::transaction::{TransactBatch, TransactReply, TransactRequest};
 use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
-use crate::base::limits::ReplyPace;
+use crate::base::timeouts::ReplyPace;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
@@ -102,7 +102,7 @@ pub(super) struct CallQueue {
     pub(super) pool: Arc<ConnectionPool>,
     kind: CallKind,
     /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
-    lane: Option<i64>,
+    connection_kind: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
     pace: Arc<ReplyPace>,
 }
@@ -112,7 +112,7 @@ impl CallQueue {
         Self {
             pool: Arc::clone(pool),
             kind,
-            lane: (kind != CallKind::Unflushed).then(random_id),
+            connection_kind: (kind != CallKind::Unflushed).then(random_id),
             calls: Arc::new(Mutex::new(Grouping::new())),
             pace: Arc::default(),
         }
@@ -186,7 +186,7 @@ impl CallQueue {
         } else if !group.readers.is_empty() {
             let sent = Instant::now();
             let connection = &pooled.connection;
-            let copy = within(self.time_limit(), &connection.server, copy_tables(connection))
+            let copy = within(self.call_timeout(), &connection.server, copy_tables(connection))
                 .await
                 .map(Arc::new);
             self.note_result(connection, sent, copy.as_ref().err());
@@ -217,14 +217,14 @@ impl CallQueue {
     async fn call_on(&self, pooled: &mut PooledConnection, call: &ProcedureCall) -> Result<String, StepError> {
         let search = &self.pool.search;
         let connection = &mut pooled.connection;
-        let limit = self.time_limit();
+        let timeout = self.call_timeout();
         search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
-        let admitted = admit(connection, &mut pooled.schema, call.purpose, limit).await;
+        let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
-        let reply = within(limit, &connection.server, call.run(connection, self.lane)).await?;
+        let reply = within(timeout, &connection.server, call.run(connection, self.connection_kind)).await?;
         if matches!(self.kind, CallKind::Heartbeat(_)) {
-            let confirmed = timeout(limit, search.confirm(connection)).await;
-            confirmed.map_err(|_| StepError::no_answer(&connection.server, limit))?;
+            let confirmed = time::timeout(timeout, search.confirm(connection)).await;
+            confirmed.map_err(|_| StepError::no_answer(&connection.server, timeout))?;
             pooled.has_confirmed = true;
         }
         Ok(reply)
@@ -237,19 +237,19 @@ impl CallQueue {
             self.pool.note_failure();
             // A broken connection says nothing about its server.
             if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
-                self.lane.inspect(|_| self.pool.search.avoid(connection.started));
+                self.connection_kind.inspect(|_| self.pool.search.avoid(connection.started));
                 self.fail_waiting(&error.cause);
             }
         }
     }
 
     /// The limit of each statement. Giving up costs the connection, and after a write several more statements.
-    fn time_limit(&self) -> Duration {
-        let limit = self.pool.search.config.session.options.response_limit;
-        let limit = self.pace.silence_limit(limit, Duration::MAX);
+    fn call_timeout(&self) -> Duration {
+        let timeout = self.pool.search.config.session.options.response_timeout;
+        let timeout = self.pace.silence_timeout(timeout, Duration::MAX);
         match self.kind {
-            CallKind::Heartbeat(session_timeout) => limit.min(session_timeout / 3),
-            _ => limit,
+            CallKind::Heartbeat(session_timeout) => timeout.min(session_timeout / 3),
+            _ => timeout,
         }
     }
 }

@@ -9,7 +9,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{self, Instant, sleep};
 
 use super::calls::{CallKind, CallQueue};
 use super::config::PostgresConfig;
@@ -20,7 +20,7 @@ use super::pool::{ConnectionPool, random_id};
 use super::primary::PrimarySearch;
 use super::rows::{RowKey, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
-use super::watch::{PolledWatches, watch_limit};
+use super::watch::{PolledWatches, watch_timeout};
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture, WatchEvent};
 use crate::base::name::Name;
@@ -202,9 +202,9 @@ impl PostgresDatabase {
             });
             tasks
         });
-        let limit = watch_limit(seen, &entries);
+        let timeout = watch_timeout(seen, &entries);
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
-        async move { timeout(limit, watch).await.unwrap_or(Ok(WatchEvent::Changed)) }.boxed()
+        async move { time::timeout(timeout, watch).await.unwrap_or(Ok(WatchEvent::Changed)) }.boxed()
     }
 }
 

@@ -27,7 +27,7 @@ impl PostgresServers {
             .replace("$1", &format!("'{name}'::text"))
             .replace("{survey}", &survey(name));
         let found = within(
-            options.response_limit,
+            options.response_timeout,
             &connection.server,
             connection.query::<Value>(&sql),
         )
@@ -41,7 +41,7 @@ impl PostgresServers {
         let checked = async {
             let connection = self.connect(&session.members, ServerMode::Writable).await?;
             let facts = within(
-                session.options.response_limit,
+                session.options.response_timeout,
                 &connection.server,
                 SchemaFacts::read(&connection),
             );
@@ -57,7 +57,7 @@ impl PostgresServers {
 
     async fn connect(&self, hosts: &[(String, u16)], mode: ServerMode) -> Result<PostgresConnection, StepError> {
         let search = HostSearch {
-            limit: self.config().session.options.connect_limit,
+            timeout: self.config().session.options.connect_timeout,
             ..HostSearch::of(hosts)
         };
         self.database.pool.search.open(search, None, mode).await

@@ -5,7 +5,7 @@ use std::io;
 use std::iter::successors;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time;
 use tokio_postgres::error::{DbError, SqlState};
 
 use super::config::PostgresConfig;
@@ -163,9 +163,9 @@ pub(super) const SETTLED: StepError = StepError::none(Cause::Late);
 pub(super) const MUST_COPY: StepError = StepError::refused(Refusal::Permission, String::new());
 
 pub(super) async fn within<T>(
-    limit: Duration,
+    timeout: Duration,
     server: &str,
     reply: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    (timeout(limit, reply).await).unwrap_or_else(|_| Err(StepError::no_answer(server, limit)))
+    (time::timeout(timeout, reply).await).unwrap_or_else(|_| Err(StepError::no_answer(server, timeout)))
 }

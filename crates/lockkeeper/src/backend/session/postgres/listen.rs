@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 
 use super::connection::{NotificationSink, PostgresConnection};
 use super::error::within;
 use super::pool::{ConnectionPool, random_id};
 use super::watch::PolledWatches;
-use crate::base::limits::{Backoff, MAX_REQUEST_LIMIT, NO_REPLY_AFTER};
+use crate::base::timeouts::{Backoff, MAX_REQUEST_TIMEOUT, NO_REPLY_AFTER};
 use crate::engine::StepError;
 
 /// How long the connection listens after the last waiter.
-const IDLE_LIMIT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::after_denial();
@@ -50,7 +50,7 @@ async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> 
         drop(waiters.wait_for(|count| *count > 0).await);
         run_on_listener(pool, &format!("LISTEN lockkeeper_{}", watches.channel)).await?;
         watches.set_listening(true);
-        while timeout(IDLE_LIMIT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {}
+        while time::timeout(IDLE_TIMEOUT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {}
         watches.set_listening(false);
         run_on_listener(pool, &format!("UNLISTEN lockkeeper_{}", watches.channel)).await?;
     }
@@ -69,7 +69,7 @@ async fn run_on_listener(pool: &Arc<ConnectionPool>, statement: &str) -> Result<
 }
 
 async fn execute(connection: &PostgresConnection, statement: &str) -> Result<(), StepError> {
-    within(MAX_REQUEST_LIMIT, &connection.server, connection.execute(statement)).await
+    within(MAX_REQUEST_TIMEOUT, &connection.server, connection.execute(statement)).await
 }
 
 /// Opens a connection that can listen. Returns `None` if a message from another connection does not arrive.
@@ -93,8 +93,8 @@ pub(super) async fn open_listener(
     // The probe has its own channel. Otherwise a pooler could pass the keeper's messages to its other clients.
     execute(&connection, &format!("LISTEN lockkeeper_{probe}")).await?;
     let sent = send_probe(pool, probe).await;
-    let limit = connection.config.session.options.response_limit;
-    let has_arrived = sent.is_ok() && timeout(limit, arrived.notified()).await.is_ok();
+    let timeout = connection.config.session.options.response_timeout;
+    let has_arrived = sent.is_ok() && time::timeout(timeout, arrived.notified()).await.is_ok();
     execute(&connection, &format!("UNLISTEN lockkeeper_{probe}")).await?;
     sent.map(|()| has_arrived.then_some(connection))
 }

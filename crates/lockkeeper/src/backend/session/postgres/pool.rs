@@ -10,20 +10,20 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{self, Instant, sleep, timeout_at};
 
 use super::connection::PostgresConnection;
 use super::primary::PrimarySearch;
 use super::schema::SchemaFacts;
-use crate::base::limits::Backoff;
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::timeouts::Backoff;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 
 const MAX_CONNECTIONS: usize = 4;
 
 /// How long an unused connection stays open.
-const IDLE_LIMIT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Another connection is opened once calls have waited for this long in all, within [`WAIT_WINDOW`].
 const WAIT_BUDGET: Duration = Duration::from_millis(100);
@@ -127,12 +127,12 @@ impl ConnectionPool {
         lock(&self.state).connect_after = Instant::now();
         self.skip_pause.notify_waiters();
         let options = &self.search.config.session.options;
-        let limit = options.connect_limit.min(session_timeout / 2);
+        let timeout = options.connect_timeout.min(session_timeout / 2);
         let repeating = async {
             loop {
                 sleep(session_timeout / STALLS_PER_TIMEOUT).await;
                 if lock(&self.state).is_connecting {
-                    let attempt = timeout(limit, Arc::clone(self).connect_beside());
+                    let attempt = time::timeout(timeout, Arc::clone(self).connect_beside());
                     drop(task::run_on(&Handle::current(), attempt).await);
                 }
             }
@@ -157,12 +157,12 @@ impl ConnectionPool {
                 if let Some(result) = self.try_take(asked, is_heartbeat) {
                     return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
-                drop(timeout(WAIT_BUDGET, changed).await);
+                drop(time::timeout(WAIT_BUDGET, changed).await);
             }
         };
-        let limit = config.options.connect_limit;
-        timeout(limit, waiting).await.unwrap_or_else(|_| {
-            let silence = || Cause::no_reply("connection", config.servers(), limit);
+        let timeout = config.options.connect_timeout;
+        time::timeout(timeout, waiting).await.unwrap_or_else(|_| {
+            let silence = || Cause::no_reply("connection", config.servers(), timeout);
             Err(StepError::none(self.search.last_refusal().unwrap_or_else(silence)))
         })
     }
@@ -233,7 +233,7 @@ impl ConnectionPool {
         if state
             .failure
             .as_ref()
-            .is_none_or(|(time, _)| time.elapsed() > IDLE_LIMIT)
+            .is_none_or(|(time, _)| time.elapsed() > IDLE_TIMEOUT)
         {
             state.backoff.reset();
         }
@@ -261,7 +261,7 @@ impl ConnectionPool {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
         if !lock(&self.state).idle.contains_key(&LISTENER) {
-            drop(timeout(WAIT_BUDGET, changed).await);
+            drop(time::timeout(WAIT_BUDGET, changed).await);
         }
         let mut state = lock(&self.state);
         let listener = state.idle.remove(&LISTENER)?;
@@ -283,10 +283,10 @@ impl ConnectionPool {
 
     async fn close_idle(this: Weak<Self>) {
         loop {
-            sleep(IDLE_LIMIT / 5).await;
+            sleep(IDLE_TIMEOUT / 5).await;
             let Some(this) = this.upgrade() else { return };
             let mut state = lock(&this.state);
-            state.idle.retain(|_, idle| idle.idle_since.elapsed() < IDLE_LIMIT);
+            state.idle.retain(|_, idle| idle.idle_since.elapsed() < IDLE_TIMEOUT);
             if state.idle.is_empty() {
                 state.is_closing_idle = false;
                 return;
@@ -310,7 +310,7 @@ impl ConnectionPool {
                 changed.await;
             }
         };
-        drop(timeout(NO_REPLY_AFTER, closing).await);
+        drop(time::timeout(NO_REPLY_AFTER, closing).await);
     }
 }
 

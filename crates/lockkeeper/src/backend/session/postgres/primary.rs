@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
-use tokio::time::timeout;
+use tokio::time;
 
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
-use crate::base::limits::{MAX_REQUEST_LIMIT, hedge_delay};
+use crate::base::timeouts::{MAX_REQUEST_TIMEOUT, hedge_delay};
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
@@ -46,7 +46,7 @@ impl PrimarySearch {
         let search = || HostSearch {
             previous: failed.map(|(address, _)| address),
             first: last_used.as_ref().map_or(0, |(address, _)| address.index),
-            limit: MAX_REQUEST_LIMIT.max(session.options.connect_limit),
+            timeout: MAX_REQUEST_TIMEOUT.max(session.options.connect_timeout),
             ..HostSearch::of(&session.members)
         };
         let mut opened = self.open(search(), sink.as_ref(), ServerMode::Writable).await;
@@ -73,11 +73,11 @@ impl PrimarySearch {
             opened.map_err(|error| StepError::none(error.cause))
         };
         let host = &search.hosts[0].0;
-        let limit = search.limit;
-        let repeat_after = self.config.session.options.connect_limit;
+        let timeout = search.timeout;
+        let repeat_after = self.config.session.options.connect_timeout;
         if host.starts_with('/') {
-            let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, limit)));
-            return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
+            let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, timeout)));
+            return time::timeout(timeout, attempt(None)).await.unwrap_or_else(silence);
         }
         let search = HostSearch {
             stagger: hedge_delay(repeat_after),

@@ -50,8 +50,8 @@ impl ProcedureCall {
     }
 
     /// Returns the reply, in JSON.
-    pub(super) async fn run(&self, connection: &PostgresConnection, lane: Option<i64>) -> Result<String, StepError> {
-        let mut values: Vec<(&(dyn ToSql + Sync), _)> = vec![(&lane, Type::INT8)];
+    pub(super) async fn run(&self, connection: &PostgresConnection, connection_kind: Option<i64>) -> Result<String, StepError> {
+        let mut values: Vec<(&(dyn ToSql + Sync), _)> = vec![(&connection_kind, Type::INT8)];
         values.extend(
             self.arguments
                 .iter()

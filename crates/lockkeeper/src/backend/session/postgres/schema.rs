@@ -77,13 +77,13 @@ pub(super) async fn admit(
     connection: &PostgresConnection,
     known: &mut Option<SchemaFacts>,
     purpose: SchemaUse,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), StepError> {
     let allow = |facts: &SchemaFacts| facts.allow(purpose, &connection.server);
     if known.as_ref().is_some_and(|facts| allow(facts).is_ok()) {
         return Ok(());
     }
-    let read = || within(limit, &connection.server, SchemaFacts::read(connection));
+    let read = || within(timeout, &connection.server, SchemaFacts::read(connection));
     let mut facts = read().await?;
     if purpose == SchemaUse::Install && !facts.is_current() {
         let statement = schema(&connection.config.schema).map_err(malformed_reply)?;
@@ -91,7 +91,7 @@ pub(super) async fn admit(
         let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms'; \
             SET LOCAL synchronous_commit = off";
         let statements = format!("{settings};\n{statement}");
-        within(limit, &connection.server, connection.execute(&statements)).await?;
+        within(timeout, &connection.server, connection.execute(&statements)).await?;
         facts = read().await?;
     }
     allow(known.insert(facts))

@@ -10,7 +10,7 @@ use crate::{Error, HoldState, Keeper, Lease, Refusal};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adds columns and a procedure, and changes a function that the old procedures call.
 const VERSION_2: &str = "ALTER TABLE lockkeeper.session ADD COLUMN region text;
@@ -29,13 +29,13 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
     let (server, name) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
     let (relay, client) = (server.relay(), server.client().await);
     let url = format!(
-        "{}?lockkeeper-schema={name}&connect-limit=30s",
+        "{}?lockkeeper-schema={name}&connect-timeout=30s",
         PostgresServer::url_of(&[relay.address()])
     );
-    let mutex = |keeper: &Keeper| keeper.mutex("a").lease(Lease::renewed(HOUR)).max_wait(PATIENCE);
+    let mutex = |keeper: &Keeper| keeper.mutex("a").lease(Lease::renewed(HOUR)).max_wait(LONG_TIMEOUT);
     let upgrade = async |migrations: &[&[&str]]| {
         let statement = script(&name, migrations).unwrap();
-        wait_until("the upgrade", PATIENCE, async || client.try_sql(&statement).await).await;
+        wait_until("the upgrade", LONG_TIMEOUT, async || client.try_sql(&statement).await).await;
     };
     let (holder, other) = (
         Keeper::connect(&url).await.unwrap(),
@@ -57,7 +57,7 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
     guard.extend(HOUR).await.unwrap();
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     relay.cut();
-    wait_until("a new connection", PATIENCE, async || guard.extend(HOUR).await).await;
+    wait_until("a new connection", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
     let newcomer = Keeper::connect(&url).await.unwrap();
     assert!(
         matches!(mutex(&newcomer).try_lock().await, Err(Error::Busy { .. })),

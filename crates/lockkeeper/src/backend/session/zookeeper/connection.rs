@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SetOnce, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{self, Instant, sleep, timeout_at};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
@@ -26,8 +26,8 @@ use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
-use crate::base::limits::NO_REPLY_AFTER;
-use crate::base::limits::PING_INTERVAL;
+use crate::base::timeouts::NO_REPLY_AFTER;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::random::HashMap;
 use crate::base::task;
@@ -120,7 +120,7 @@ pub(super) struct MemberTerms {
     pub(super) address: String,
     pub(super) tick: Duration,
     /// How long requests may be pending without any of them being answered.
-    pub(super) silence_limit: Duration,
+    pub(super) silence_timeout: Duration,
     pub(super) proof: Arc<SessionProof>,
     pub(super) progress: Arc<AtomicMoment>,
     pub(super) clock: Arc<dyn Clock>,
@@ -244,10 +244,10 @@ impl ZooKeeperConnection {
                 never = self.follow_progress(&client) => match never {},
             }
         });
-        let limit = self.terms.silence_limit;
+        let timeout = self.terms.silence_timeout;
         let mut since = Instant::now();
         let result = loop {
-            match timeout_at(since + limit, &mut requests).await {
+            match timeout_at(since + timeout, &mut requests).await {
                 Ok(result) => {
                     if matches!(result, Err(DriverError::SessionExpired)) {
                         self.terms.proof.mark_gone();
@@ -257,7 +257,7 @@ impl ZooKeeperConnection {
                 // Replies arrive in order, so the member is still working on earlier requests.
                 Err(_) if lock(&self.traffic).last_reply > since => since = lock(&self.traffic).last_reply,
                 Err(_) => {
-                    break Err(StepError::no_answer(&self.terms.address, limit));
+                    break Err(StepError::no_answer(&self.terms.address, timeout));
                 }
             }
         };
@@ -334,7 +334,7 @@ impl ZooKeeperConnection {
     pub(super) async fn end_session(&self) -> Result<(), StepError> {
         let client = lock(&self.traffic).client.take();
         let state = client.ok_or_else(|| self.lost())?.state_watcher();
-        let _ = timeout(self.terms.silence_limit, self.closed.wait()).await;
+        let _ = time::timeout(self.terms.silence_timeout, self.closed.wait()).await;
         self.close();
         if !matches!(state.peek_state(), SessionState::Closed | SessionState::Expired) {
             return Err(StepError::possible(self.lost().cause));

@@ -15,7 +15,7 @@ use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::SessionConfig;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
-use crate::base::limits::{ReplyPace, hedge_delay};
+use crate::base::timeouts::{ReplyPace, hedge_delay};
 use crate::base::lock;
 use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
@@ -73,15 +73,15 @@ impl ZooKeeperEnsemble {
         let old_timeout = resumed.map(|session| session.proof.timeout);
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
         // Servers that have answered before may just have become slow.
-        let limit = if lock(&self.previous).is_some() {
-            self.pace.silence_limit(options.connect_limit, session_timeout)
+        let search_timeout = if lock(&self.previous).is_some() {
+            self.pace.silence_timeout(options.connect_timeout, session_timeout)
         } else {
-            self.pace.limit(options.connect_limit, session_timeout)
+            self.pace.timeout(options.connect_timeout, session_timeout)
         };
-        let limit = limit.min(longest_silence);
+        let search_timeout = search_timeout.min(longest_silence);
         let digest = self.digest().await?;
         let started = Instant::now();
-        let found = self.find_member(limit).await;
+        let found = self.find_member(search_timeout).await;
         self.pace.note(started.elapsed());
         let (member, tick) = found?;
         *lock(&self.previous) = Some(member.clone());
@@ -103,9 +103,9 @@ impl ZooKeeperEnsemble {
             }
         };
         // The driver needs two round trips, where the probe has needed one.
-        let limit = limit.max(started.elapsed() * 3).min(longest_silence);
-        let connected = timeout(limit, starting).await;
-        let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, limit)))?;
+        let search_timeout = search_timeout.max(started.elapsed() * 3).min(longest_silence);
+        let connected = timeout(search_timeout, starting).await;
+        let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, search_timeout)))?;
         let (client, driver) = connected
             .map_err(|error| self.stream_error(address, &error))?
             .and_then(|started| match resumed {
@@ -135,9 +135,9 @@ impl ZooKeeperEnsemble {
         let settings = connection::MemberTerms {
             address: address.clone(),
             tick,
-            silence_limit: self
+            silence_timeout: self
                 .pace
-                .silence_limit(options.response_limit, granted)
+                .silence_timeout(options.response_timeout, granted)
                 .min(granted / SILENCES_PER_TIMEOUT),
             proof: Arc::clone(&proof),
             progress: Arc::clone(&self.progress),
@@ -160,19 +160,19 @@ impl ZooKeeperEnsemble {
     }
 
     /// Probes all addresses of all members, and returns the first that answers, with its tick.
-    async fn find_member(&self, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
+    async fn find_member(&self, search_timeout: Duration) -> Result<(HostAddress, Duration), StepError> {
         let previous = lock(&self.previous).clone();
         let search = HostSearch {
             previous: previous.as_ref(),
-            stagger: hedge_delay(limit),
+            stagger: hedge_delay(search_timeout),
             // Each probe has its own limit, so that the error names the silent members.
-            limit: limit.saturating_mul(2),
+            timeout: search_timeout.saturating_mul(2),
             ..HostSearch::of(&self.config.members)
         };
-        search.run(|member| self.probe(member, limit).boxed()).await
+        search.run(|member| self.probe(member, search_timeout).boxed()).await
     }
 
-    async fn probe(&self, member: HostAddress, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
+    async fn probe(&self, member: HostAddress, search_timeout: Duration) -> Result<(HostAddress, Duration), StepError> {
         let ask = async {
             let mut was_closed = false;
             loop {
@@ -186,9 +186,9 @@ impl ZooKeeperEnsemble {
                 }
             }
         };
-        let shortest = timeout(limit, ask).await;
+        let shortest = timeout(search_timeout, ask).await;
         let shortest = shortest
-            .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", limit))))
+            .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", search_timeout))))
             .map_err(|error| self.stream_error(&member.to_string(), &error))?;
         Ok((member, self.config.tick.unwrap_or(shortest / 2)))
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::base::limits::NO_REPLY_AFTER;
+use crate::base::timeouts::NO_REPLY_AFTER;
 
 const PASSWORD_BYTES: u32 = 16;
 

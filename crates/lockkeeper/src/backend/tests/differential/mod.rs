@@ -15,7 +15,7 @@ use lockkeeper_testkit::{Need, RedisServer, first_seed, needs, real_time, settin
 
 use self::moves::Moves;
 use self::tally::Tally;
-use self::walk::{Disagreement, PATIENCE, Walk};
+use self::walk::{Disagreement, LONG_TIMEOUT, Walk};
 use super::stopped_timers::stop_timers;
 use crate::engine::{
     Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MUTEX, Operation, READER, Release,
@@ -30,7 +30,7 @@ const MAX_ROUNDS: u64 = 3;
 /// The server time at which walks begin, in microseconds since 1970.
 const EPOCH: u64 = 1_800_000_000_000_000;
 
-/// The server has [`PATIENCE`] for this many moves.
+/// The server has [`LONG_TIMEOUT`] for this many moves.
 const MOVES_PER_LIMIT: u64 = 500;
 
 /// A change to a step before the embedded engine runs it.
@@ -51,7 +51,7 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
     let _stopped = stop_timers();
     let mut moves = Moves::new(seed);
     let begin = Walk::begin(server, EPOCH + seed % 1_000, moves.targets(), altered);
-    let mut walk = real_time::timeout(PATIENCE, begin).await.unwrap();
+    let mut walk = real_time::timeout(LONG_TIMEOUT, begin).await.unwrap();
     for _ in 0..steps.div_ceil(MOVES_PER_LIMIT) {
         let some_moves = async {
             for _ in 0..MOVES_PER_LIMIT {
@@ -59,7 +59,7 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
             }
             Ok(())
         };
-        real_time::timeout(PATIENCE, some_moves).await.unwrap()?;
+        real_time::timeout(LONG_TIMEOUT, some_moves).await.unwrap()?;
     }
     walk.end().await
 }

@@ -12,10 +12,10 @@ use super::moves::{Move, Moves, PROCESS, fair_waiters};
 use super::sides::Sides;
 use super::tally::Tally;
 use crate::backend::recipes::keys::CLOCK_KEY;
-use crate::engine::{Acquired, Cause, Engine, Inspect, Lane, Notice, Reply, Step, StepError, Subscription, Target};
+use crate::engine::{Acquired, Cause, Engine, Inspect, ConnectionKind, Notice, Reply, Step, StepError, Subscription, Target};
 
 /// Only replies are compared, however long a busy machine takes for them.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 const HISTORY: usize = 40;
 
@@ -118,7 +118,7 @@ impl<'a> Walk<'a> {
     async fn step(&mut self, step: &Step, moves: &mut Moves) -> Result<(), Disagreement> {
         // The step alone then decides whether the cheap requests are tried.
         self.sides.redis.forget_contention();
-        let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), PATIENCE).await;
+        let reported = self.sides.redis.perform(ConnectionKind::Foreground, step.clone(), LONG_TIMEOUT).await;
         let mut expected_step = step.clone();
         (self.altered)(&mut expected_step);
         let expected = self.sides.expected(expected_step);
@@ -164,7 +164,7 @@ impl<'a> Walk<'a> {
             let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
             let expected = since(1);
             let what = format!("{expected} signals on {}", pair[1].channel().name());
-            wait_until(&what, PATIENCE, async || {
+            wait_until(&what, LONG_TIMEOUT, async || {
                 if since(0) >= expected { Ok(()) } else { Err(since(0)) }
             })
             .await;

@@ -14,7 +14,7 @@ mod sentinels;
 
 /// The doctor waits this long for each reply too, so no stall of the machine makes it fail.
 async fn settings(url: &str) -> Result<Vec<Diagnosis>, Error> {
-    let url = lockkeeper_testkit::with_parameters(url, "connect-limit=20s");
+    let url = lockkeeper_testkit::with_parameters(url, "connect-timeout=20s");
     crate::Keeper::builder()
         .diagnose(&url, None)
         .await

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::QueueState;
-use super::next::{DispatcherPause, LastRefusal};
+use super::next::{DispatcherPause, LastBusyReply};
 use crate::base::clock::Moment;
-use crate::base::limits::{NO_REPLY_AFTER, Patience, RETRY_WINDOW};
+use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline, RETRY_WINDOW};
 use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::{Effect, Error};
 use crate::service::Settings;
-use crate::service::attempt::{Attempt, Budget, Grant, Request};
+use crate::service::attempt::{Attempt, WaitTimeout, Grant, Request};
 use crate::service::hold::HoldState;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::waiter::LocalWaiter;
@@ -42,7 +42,7 @@ impl QueueState {
 
     fn check_attempts(&self, request: &Request, attempts: u32) -> Result<(), Error> {
         match request.polling.and_then(|polling| polling.limit()) {
-            Some(limit) if attempts >= limit => Err(Error::AttemptsExhausted {
+            Some(timeout) if attempts >= timeout => Err(Error::AttemptsExhausted {
                 name: self.target.name.to_string(),
                 attempts,
             }),
@@ -54,7 +54,7 @@ impl QueueState {
     ///
     /// `seen` is the signal count from before the request. Without it a signal may have been missed, so the next
     /// attempt is due at once.
-    pub(crate) fn refused(
+    pub(crate) fn found_busy(
         &mut self,
         waiter: &Arc<LocalWaiter>,
         busy: Busy,
@@ -62,12 +62,12 @@ impl QueueState {
         settings: &Settings,
         now: Moment,
     ) {
-        let since = self.refused_since().unwrap_or(now);
+        let since = self.busy_since().unwrap_or(now);
         self.attempt_answered(now);
         self.end_grants_in_a_row();
-        self.yielding.refused();
+        self.yielding.found_busy();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
-        self.dispatcher.last_refusal = Some(LastRefusal {
+        self.dispatcher.last_busy_reply = Some(LastBusyReply {
             since,
             expires,
             fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
@@ -96,8 +96,8 @@ impl QueueState {
     }
 
     /// Since when the server has refused this process.
-    pub(crate) fn refused_since(&self) -> Option<Moment> {
-        self.dispatcher.last_refusal.map(|refusal| refusal.since)
+    pub(crate) fn busy_since(&self) -> Option<Moment> {
+        self.dispatcher.last_busy_reply.map(|refusal| refusal.since)
     }
 
     /// Records that an attempt got an error or no reply.
@@ -140,20 +140,20 @@ impl QueueState {
     }
 
     /// The patience of the dispatcher with an attempt that starts at `now`.
-    pub(crate) fn patience(&self, request: &Request, settings: &Settings, now: Moment) -> Patience {
+    pub(crate) fn retry_deadline(&self, request: &Request, settings: &Settings, now: Moment) -> RetryDeadline {
         let mut silence = settings.unreachable_after;
-        if let Some(failures) = self.failures.as_ref().filter(|_| request.budget == Budget::Unlimited) {
+        if let Some(failures) = self.failures.as_ref().filter(|_| request.wait_timeout == WaitTimeout::Unlimited) {
             // Stop when the server counts as unreachable, but leave it some time to reply.
             silence = failures.since().plus(silence).since(now);
             if silence < NO_REPLY_AFTER {
-                silence = silence.max(settings.response_limit / 4);
+                silence = silence.max(settings.response_timeout / 4);
             }
         }
-        Patience::for_silence(silence, now)
+        RetryDeadline::for_silence(silence, now)
     }
 
     /// The failed or unanswered requests on which the waiters depend.
-    pub(crate) fn trouble(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
+    pub(crate) fn failed_requests(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
         let since = match self.shared_hold().map(|hold| (hold.state(now), hold)) {
             // A waiter behind a local holder needs the server only for the renewals of that hold.
             // They begin once its caller has picked it up.
@@ -172,12 +172,12 @@ impl QueueState {
 
     /// Whether the object has had a holder since `started`.
     pub(crate) fn was_busy(&self, started: Moment) -> bool {
-        self.last_busy > started || self.shared_hold().is_some() || self.dispatcher.last_refusal.is_some()
+        self.last_busy > started || self.shared_hold().is_some() || self.dispatcher.last_busy_reply.is_some()
     }
 
     /// Whether the waiters wait for a semaphore whose number of permits is not set.
     pub(crate) fn is_unset(&self) -> bool {
-        self.dispatcher.last_refusal.is_some_and(|refusal| refusal.is_unset)
+        self.dispatcher.last_busy_reply.is_some_and(|refusal| refusal.is_unset)
     }
 
     // The entry in the server's queue.

@@ -14,13 +14,13 @@ pub(super) use self::next::{DispatcherPause, DispatcherStep};
 use self::next::{DispatcherState, Yielding};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
-use crate::base::limits::Backoff;
+use crate::base::timeouts::Backoff;
 use crate::base::token::Token;
 use crate::engine::object::LocalCallers;
 use crate::engine::{Released, Target};
 use crate::error::Error;
 use crate::service::Settings;
-use crate::service::attempt::{Attempt, Budget, Request};
+use crate::service::attempt::{Attempt, WaitTimeout, Request};
 use crate::service::hold::{Hold, HoldState};
 use crate::service::retry::FailureStreak;
 
@@ -110,7 +110,7 @@ impl QueueState {
     /// Decides whether a new caller sends a request, waits or fails at once.
     pub(super) fn arrive(&mut self, request: &Request, now: Moment) -> Admission {
         self.forget_lost(now);
-        let is_try = request.budget == Budget::Try;
+        let is_try = request.wait_timeout == WaitTimeout::Try;
         let is_idle = self.waiters.is_empty() && !self.dispatcher.is_running;
         if is_idle {
             self.failures = None;
@@ -131,7 +131,7 @@ impl QueueState {
             self.is_contended = true;
         } else if is_try
             && self.has_waiters()
-            && let Some(refusal) = self.dispatcher.last_refusal
+            && let Some(refusal) = self.dispatcher.last_busy_reply
             && now < refusal.fresh_until
         {
             // The dispatcher was just refused. Another request could only overtake the waiters.
@@ -203,7 +203,7 @@ impl QueueState {
     fn fail_unlimited(&mut self, error: &Error, outage_since: Moment, settings: &Settings, now: Moment) {
         self.fail_waiters(error, &|waiter| {
             let waited = now.since(outage_since.max(waiter.since));
-            waiter.request.budget == Budget::Unlimited && waited >= settings.unreachable_after
+            waiter.request.wait_timeout == WaitTimeout::Unlimited && waited >= settings.unreachable_after
         });
     }
 
@@ -275,7 +275,7 @@ impl QueueState {
         self.failures = None;
         self.in_doubt.clear();
         self.backoff.reset();
-        self.dispatcher.last_refusal = None;
+        self.dispatcher.last_busy_reply = None;
         self.dispatcher.pause = None;
     }
 

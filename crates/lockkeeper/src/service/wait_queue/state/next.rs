@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::QueueState;
 use crate::base::clock::Moment;
-use crate::base::limits::{NO_REPLY_AFTER, Patience};
+use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::engine::object::LocalCallers;
 use crate::engine::{Cause, Channel, Seen, StepError, Topic};
 use crate::service::attempt::Attempt;
@@ -24,7 +24,7 @@ pub(super) struct DispatcherState {
     pub(super) pause: Option<DispatcherPause>,
     /// When the attempt in flight began.
     pub(super) asks_since: Option<Moment>,
-    pub(super) last_refusal: Option<LastRefusal>,
+    pub(super) last_busy_reply: Option<LastBusyReply>,
     /// The attempt that has an entry in the server's queue.
     pub(super) entry: Option<Arc<Attempt>>,
     subscription: Option<(Topic, Arc<Channel>)>,
@@ -52,7 +52,7 @@ impl DispatcherState {
 
 /// The server's latest reply that the object is busy.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LastRefusal {
+pub(super) struct LastBusyReply {
     /// When the first of the refusals since the last grant arrived.
     pub(super) since: Moment,
     /// When the holder's lease expires, if known.
@@ -153,23 +153,23 @@ impl QueueState {
         }
         if let Some(since) = self.first_direct {
             // If the future of the direct attempt is no longer polled, the waiters proceed without it.
-            let until = since.plus(settings.response_limit.saturating_add(settings.pickup_timeout));
+            let until = since.plus(settings.response_timeout.saturating_add(settings.pickup_timeout));
             if now < until {
                 return Some(DispatcherPause::until(until));
             }
             self.first_direct = None;
         }
         if self.releasing > 0 {
-            let mut patience = Patience::for_silence(settings.unreachable_after, self.releasing_since);
-            if now < patience.end() {
-                return Some(DispatcherPause::until(patience.end()));
+            let mut retry_deadline = RetryDeadline::for_silence(settings.unreachable_after, self.releasing_since);
+            if now < retry_deadline.end() {
+                return Some(DispatcherPause::until(retry_deadline.end()));
             }
             // While the server answers others, the waiters proceed. The future of an unlock may no longer be polled.
-            patience.note_answer(answered);
-            if now >= patience.end() {
-                let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(patience.since));
+            retry_deadline.note_answer(answered);
+            if now >= retry_deadline.end() {
+                let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(retry_deadline.since));
                 let error = StepError::none(cause).into_error("waiting", &self.target);
-                self.fail_unlimited(&error, patience.since, settings, now);
+                self.fail_unlimited(&error, retry_deadline.since, settings, now);
                 return Some(DispatcherPause::until(next_check));
             }
         }
@@ -181,7 +181,7 @@ impl QueueState {
     /// Starts an attempt for the head of the queue. After a refusal, the dispatcher subscribes first.
     fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
         let waiter = Arc::clone(&self.waiters[0]);
-        let needs_signals = self.dispatcher.last_refusal.is_some() && waiter.request.polling.is_none();
+        let needs_signals = self.dispatcher.last_busy_reply.is_some() && waiter.request.polling.is_none();
         if needs_signals && self.wanted_channel().is_none() {
             return DispatcherStep::Subscribe(self.wanted_topic());
         }
@@ -258,7 +258,7 @@ impl Yielding {
     }
 
     /// Ends the run because another process has the lock. Processes that alternate therefore never pause.
-    pub(super) const fn refused(&mut self) {
+    pub(super) const fn found_busy(&mut self) {
         self.run = None;
     }
 

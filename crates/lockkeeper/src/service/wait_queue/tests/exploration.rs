@@ -251,7 +251,7 @@ impl Model {
         };
         let Bench { state, settings, .. } = &mut self.bench;
         if event == Event::Refuse {
-            state.refused(&waiter, Busy::until(None), seen, settings, now);
+            state.found_busy(&waiter, Busy::until(None), seen, settings, now);
         } else {
             let error = StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(1)));
             state.failed(&waiter, FailureStreak::of(error, now, now), settings, now);

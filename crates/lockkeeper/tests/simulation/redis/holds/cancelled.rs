@@ -11,7 +11,7 @@ use crate::fixture::{
 };
 
 const NAME: &str = "held";
-const RESPONSE_LIMIT: Duration = ms(700);
+const RESPONSE_TIMEOUT: Duration = ms(700);
 
 /// A revocation repeats its release after at most 10 ms, and again after at most 20 ms.
 const TWO_REPEATS: Duration = ms(35);
@@ -58,7 +58,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
     let bed = Bed::new(layout);
     let other = bed.client().mutex(NAME);
     for call in [Lock, TryLock, Run, Unlock, Extend] {
-        let client = bed.client_within(RESPONSE_LIMIT);
+        let client = bed.client_within(RESPONSE_TIMEOUT);
         let mutex = client.mutex(NAME);
         let (guard, request) = match call {
             Unlock => (mutex.lock().await.ok(), releases(NAME)),
@@ -87,7 +87,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
         sleep(TWO_REPEATS).await;
         is_free(&other, &call).await;
         is_free(&mutex, &call).await;
-        sleep(RESPONSE_LIMIT).await;
+        sleep(RESPONSE_TIMEOUT).await;
         bed.nothing_left().await;
         let (report, took) = timed(client.close()).await;
         assert_eq!((report.unconfirmed, took), (vec![], Duration::ZERO), "{call:?}");
@@ -110,7 +110,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.client().mutex(NAME);
     for held in [Held::Request, Held::Reply] {
-        let client = bed.client_within(RESPONSE_LIMIT);
+        let client = bed.client_within(RESPONSE_TIMEOUT);
         // A fixed lease makes the waiter send a request even after a remote hand-off.
         let mutex = client.mutex(NAME).lease(Lease::fixed(secs(30)));
         let guard = other.lock().await.unwrap();

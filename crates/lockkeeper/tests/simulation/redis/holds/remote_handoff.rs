@@ -341,5 +341,5 @@ async fn a_wait_behind_a_stalled_receiver_is_no_outage() {
     tokio::time::timeout(ms(20), &mut stalled).await.unwrap_err();
     guard.unlock().await.unwrap();
     let error = mutex.clone().max_wait(ms(700)).lock().await.unwrap_err();
-    assert!(error.is_contention(), "{error:?}");
+    assert!(error.is_busy(), "{error:?}");
 }

@@ -62,7 +62,7 @@ async fn a_conversion_outlasts_an_outage_that_its_hold_survives(conversion: Conv
 async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
     let bed = bed();
     let options = ModelOptions {
-        response_limit: ms(200),
+        response_timeout: ms(200),
         ..ModelOptions::default()
     };
     let client = bed.client_with(Keeper::builder().unreachable_after(ms(600)), options);

@@ -18,13 +18,13 @@ use lockkeeper::Error;
 use crate::fixture::{secs, timed};
 
 /// The default response limit.
-const RESPONSE_LIMIT: Duration = secs(2);
+const RESPONSE_TIMEOUT: Duration = secs(2);
 
 /// Asserts that a call reports an unreachable server, and not contention. Returns how long it took.
 async fn unreachable_after<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
     let (outcome, took) = timed(call).await;
     let error = outcome.unwrap_err();
-    assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
+    assert!(error.is_unreachable() && !error.is_busy(), "{error:?}");
     took
 }
 

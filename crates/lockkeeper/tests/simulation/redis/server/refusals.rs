@@ -22,7 +22,7 @@ fn assert_refused<T: Debug>(outcome: Result<T, Error>, expected: Refusal) {
         matches!(error, Error::Refused { refusal, effect: Effect::None, .. } if refusal == expected),
         "{error:?}"
     );
-    assert!(!error.is_contention() && !error.is_unreachable(), "{error:?}");
+    assert!(!error.is_busy() && !error.is_unreachable(), "{error:?}");
 }
 
 #[test(paused, model = [Refusal::OutOfMemory, Refusal::Permission, Refusal::ScriptMissing])]

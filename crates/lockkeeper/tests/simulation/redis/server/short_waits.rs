@@ -38,7 +38,7 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
     slow.remove();
     bed.network.freeze(0);
     let error = wait_for(object, &client, ms(10)).await.unwrap_err();
-    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     assert_eq!(unreachable_after(wait_for(object, &client, ms(600))).await, ms(600));
 }
 
@@ -55,7 +55,7 @@ async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
     });
     let error = ended.unwrap_err();
     assert_eq!(
-        (error.is_unreachable(), error.is_contention()),
+        (error.is_unreachable(), error.is_busy()),
         (is_outage, !is_outage),
         "{error:?}"
     );

@@ -3,7 +3,7 @@
 use lockkeeper::{Effect, HoldState, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::RESPONSE_LIMIT;
+use super::RESPONSE_TIMEOUT;
 use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, releases, renewals, secs, timed, until};
 
 const MINUTE: Lease = Lease::fixed(secs(60));
@@ -12,7 +12,7 @@ const MINUTE: Lease = Lease::fixed(secs(60));
 async fn assert_try_is_unknown(client: &Client, name: &str) {
     let (outcome, took) = timed(client.mutex(name).lease(MINUTE).try_lock()).await;
     let error = outcome.unwrap_err();
-    assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
+    assert!(error.is_unreachable() && !error.is_busy(), "{error:?}");
     assert_eq!((error.effect(), took), (Effect::Possible, ms(200)));
 }
 
@@ -112,7 +112,7 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
     let bed = Bed::new(layout);
-    let (client, use_by) = (bed.client(), Instant::now() + RESPONSE_LIMIT);
+    let (client, use_by) = (bed.client(), Instant::now() + RESPONSE_TIMEOUT);
     let slow = client.link.on(acquires("fresh")).nth(1).hold_requests();
     client.link.on(acquires("fresh")).cut_after_request();
     let guard = client.mutex("fresh").lease(MINUTE).lock().await.unwrap();

@@ -9,15 +9,15 @@ use tokio::time::sleep;
 use super::unreachable_after;
 use crate::fixture::{Bed, Client, locking, ms, secs};
 
-const PATIENCE: Duration = secs(2);
+const LONG_TIMEOUT: Duration = secs(2);
 const LIMIT: Duration = ms(500);
 
 fn impatient_client(bed: &Bed) -> Client {
     let options = ModelOptions {
-        response_limit: LIMIT,
+        response_timeout: LIMIT,
         ..ModelOptions::default()
     };
-    bed.client_with(Keeper::builder().unreachable_after(PATIENCE), options)
+    bed.client_with(Keeper::builder().unreachable_after(LONG_TIMEOUT), options)
 }
 
 /// The queue waits for an earlier release that gets no reply, but not for the whole lease.
@@ -29,7 +29,7 @@ async fn behind_a_release_that_is_never_answered() {
     let guard = mutex.lock().await.unwrap();
     client.link.partition();
     drop(guard);
-    assert_eq!(unreachable_after(mutex.lock()).await, PATIENCE);
+    assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
 }
 
 #[test(paused)]
@@ -38,7 +38,7 @@ async fn at_a_lock_that_nobody_asked_for_before() {
     let client = impatient_client(&bed);
     client.link.partition();
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(6)));
-    assert_eq!(unreachable_after(mutex.lock()).await, PATIENCE);
+    assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
 }
 
 /// An outage that an earlier caller saw must not fail a later caller.
@@ -53,9 +53,9 @@ async fn long_after_an_outage() {
         ms(1_500)
     );
     client.link.heal();
-    sleep(PATIENCE).await;
+    sleep(LONG_TIMEOUT).await;
     client.link.partition();
-    assert_eq!(unreachable_after(mutex.lock()).await, PATIENCE);
+    assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
 }
 
 /// While the queue waits for its subscription, `try_lock` must not return a stale "busy".

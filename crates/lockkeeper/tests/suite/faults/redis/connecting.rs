@@ -186,7 +186,7 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
         vault.set(fault);
         // A panic may take long to print its backtrace.
         let limit = if fault == "hang" { "2s" } else { "30s" };
-        let url = format!("{}?connect-limit={limit}", server.url());
+        let url = format!("{}?connect-timeout={limit}", server.url());
         let error = builder.clone().connect(&url).await.unwrap_err();
         assert!(error.is_unreachable() && error.to_string().contains(message), "{error}");
     }

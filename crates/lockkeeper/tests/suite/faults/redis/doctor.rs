@@ -8,7 +8,7 @@ use super::cluster::patient_cluster;
 use crate::fixture::bed::CLOCK_KEY;
 
 /// The doctor takes its time limits from this one, and no stall of the machine outlasts it.
-pub(crate) const PATIENT: &str = "connect-limit=20s";
+pub(crate) const PATIENT: &str = "connect-timeout=20s";
 
 async fn diagnose(url: &str) -> Diagnosis {
     Keeper::builder()

@@ -13,7 +13,7 @@ use redis::cmd;
 use crate::fixture::HOUR;
 use crate::fixture::clock::SteeredClock;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 const SHARDED: [Restriction; 3] = [
     Restriction::ChecksSlots,
@@ -83,7 +83,7 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
         let all = names();
         let tagged: Vec<_> = all.iter().filter(|name| name.starts_with('{')).cloned().collect();
         for names in [&all[..], &tagged].into_iter().chain(all.rchunks(2).take(4)) {
-            let multi = keeper.multi_mutex(names).max_wait(PATIENCE);
+            let multi = keeper.multi_mutex(names).max_wait(LONG_TIMEOUT);
             let guard = multi.lock().await.unwrap();
             assert_held(&other, Layout::Redisson, names, restriction).await;
             guard.unlock().await.unwrap();
@@ -169,7 +169,7 @@ async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restric
     // A lazy keeper cannot fail when it is created, so its calls must.
     let lazy = Keeper::connect_lazy(&url).unwrap();
     for _ in 0..2 {
-        assert_refused(lazy.mutex("a").max_wait(PATIENCE).lock().await, cause);
+        assert_refused(lazy.mutex("a").max_wait(LONG_TIMEOUT).lock().await, cause);
     }
 }
 
@@ -178,7 +178,7 @@ async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restric
 async fn confirmation_by_replicas_is_asked_of_a_server_that_checks_slots() {
     let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
     let keeper = Keeper::connect(&format!("{}?replicas=1", redis.url())).await.unwrap();
-    let error = keeper.mutex("a").max_wait(PATIENCE).lock().await.unwrap_err();
+    let error = keeper.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
 }
 
@@ -190,7 +190,7 @@ async fn a_lost_hold_names_the_failure_of_its_renewal() {
     let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
     let server = redis.servers().next().unwrap();
     let () = server.query(cmd("ACL").arg(("SETUSER", "app", "-evalsha"))).await;
-    wait_until("the loss", PATIENCE, async || {
+    wait_until("the loss", LONG_TIMEOUT, async || {
         matches!(guard.state(), HoldState::Lost(_))
     })
     .await;

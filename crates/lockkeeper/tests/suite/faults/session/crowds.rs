@@ -10,7 +10,7 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::PATIENCE;
+use super::LONG_TIMEOUT;
 use crate::fixture::{SessionStore, Site};
 
 const CALLERS: usize = 300;
@@ -20,13 +20,13 @@ const MAX_BYTES_PER_CALLER: usize = 8_000;
 
 /// A site, a keeper whose traffic its relay counts, and a keeper for everything else.
 async fn two_keepers(store: SessionStore) -> (Site, Keeper, Keeper) {
-    let (site, parameters) = (Site::on(store).await, "response-limit=2s&connect-limit=30s");
+    let (site, parameters) = (Site::on(store).await, "response-timeout=2s&connect-timeout=30s");
     let (keeper, other) = tokio::join!(site.relayed(parameters), site.direct(parameters));
     (site, keeper, other)
 }
 
 async fn has_waiters(keeper: &Keeper, count: usize) {
-    wait_until("the waiters", PATIENCE, async || {
+    wait_until("the waiters", LONG_TIMEOUT, async || {
         sleep(Duration::from_millis(100)).await;
         keeper.inspect("hot").await.unwrap().waiting.len() == count
     })
@@ -62,7 +62,7 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
     let guard = other.fair_mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for _ in 0..count {
-        let (mutex, inside) = (keeper.fair_mutex("hot").max_wait(PATIENCE * 2), inside.clone());
+        let (mutex, inside) = (keeper.fair_mutex("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
         waiters.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             inside.write().await;
@@ -74,7 +74,7 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
     disturb().await;
     assert!(waiters.try_join_next().is_none());
     guard.unlock().await.unwrap();
-    let mut served = timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
+    let mut served = timeout(LONG_TIMEOUT * 2, waiters.join_all()).await.unwrap();
     served.sort();
     assert!(served.is_sorted_by(|one, next| one.0 < next.0));
     assert!(served.iter().map(|one| &one.1).eq(queue.iter().map(|one| &one.owner)));
@@ -105,14 +105,14 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store).await;
     let guard = other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
-    let (lock, writer) = (keeper.rwlock("hot").max_wait(PATIENCE * 2), inside.clone());
+    let (lock, writer) = (keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
     waiters.spawn(async move {
         let _guard = lock.write().await.unwrap();
         writer.write().await;
     });
     has_waiters(&other, 1).await;
     for _ in 1..CALLERS {
-        let (lock, inside) = (keeper.rwlock("hot").max_wait(PATIENCE * 2), inside.clone());
+        let (lock, inside) = (keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
         waiters.spawn(async move {
             let _guard = lock.read().await.unwrap();
             inside.read().await;
@@ -123,7 +123,7 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     has_waiters(&other, CALLERS).await;
     assert!(waiters.try_join_next().is_none());
     guard.unlock().await.unwrap();
-    timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
+    timeout(LONG_TIMEOUT * 2, waiters.join_all()).await.unwrap();
     assert_cheap(&site);
 }
 
@@ -164,7 +164,7 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
     guard.extend(crate::fixture::HOUR).await.unwrap();
     let next_heartbeat = async || {
         let mut least = guard.remaining();
-        wait_until("a heartbeat", PATIENCE / 2, async || {
+        wait_until("a heartbeat", LONG_TIMEOUT / 2, async || {
             least = least.min(guard.remaining());
             guard.remaining() > least
         })
@@ -179,7 +179,7 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
     let jammed = keeper
         .mutex("jammed")
         .lease(Lease::renewed(Duration::from_secs(12)))
-        .max_wait(PATIENCE);
+        .max_wait(LONG_TIMEOUT);
     tokio::select! {
         result = jammed.lock() => panic!("{result:?}"),
         () = async { next_heartbeat().await; next_heartbeat().await } => {}
@@ -195,7 +195,7 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
     let name = |number| format!("{number:0400}");
     let callers = join_all((0..CALLERS).map(async |number| keeper.mutex(name(number)).lock().await.unwrap()));
     let (_guards, sent) = tokio::join!(callers, async {
-        wait_until("the first requests", PATIENCE, async || {
+        wait_until("the first requests", LONG_TIMEOUT, async || {
             site.relay.held_bytes() > 20_000
         })
         .await;

@@ -9,7 +9,7 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use super::PATIENCE;
+use super::LONG_TIMEOUT;
 use crate::fixture::{SessionStore, Site, hourly, runs};
 
 /// A site on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
@@ -22,9 +22,9 @@ async fn lazy_site() -> (Site, Client) {
 }
 
 async fn patient_keeper(url: &str) -> Keeper {
-    let builder = Keeper::builder().record_process(false).unreachable_after(PATIENCE);
+    let builder = Keeper::builder().record_process(false).unreachable_after(LONG_TIMEOUT);
     builder
-        .connect(&with_parameters(url, "response-limit=2s&connect-limit=30s"))
+        .connect(&with_parameters(url, "response-timeout=2s&connect-timeout=30s"))
         .await
         .unwrap()
 }
@@ -81,7 +81,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     lock(0).await.unwrap().unlock().await.unwrap();
     relay.hold_replies();
     let (mut results, ()) = tokio::join!(join_all((1..45).map(lock)), async {
-        wait_until("the first replies", PATIENCE, async || relay.held_bytes() > 0).await;
+        wait_until("the first replies", LONG_TIMEOUT, async || relay.held_bytes() > 0).await;
         relay.release();
     });
     // A call that was slow enough to be sent again may have left room.
@@ -108,7 +108,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
 
     // So do nodes that another client deletes, once the keeper has counted again.
     join_all(entries[..150].iter().map(|path| client.delete(path, None))).await;
-    wait_until("room in the session", PATIENCE, async || lock(51).await.is_ok()).await;
+    wait_until("room in the session", LONG_TIMEOUT, async || lock(51).await.is_ok()).await;
 }
 
 #[test(long, multi_thread)]
@@ -135,7 +135,7 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     semaphore.remove().await.unwrap();
     keeper.latch("latch").try_set_count(1).await.unwrap();
     keeper.latch("latch").count_down().await.unwrap();
-    wait_until("the clean-up", PATIENCE, async || {
+    wait_until("the clean-up", LONG_TIMEOUT, async || {
         let names = children(&client, &site.root).await;
         if names == ["curator", "held", "kazoo"] {
             Ok(())
@@ -209,7 +209,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
         site.etcd_keys(&prefix).iter().filter_map(name_of).collect()
     };
     let connect = async |records_process: bool| {
-        let url = with_parameters(&site.url(), "connect-limit=30s");
+        let url = with_parameters(&site.url(), "connect-timeout=30s");
         Keeper::builder()
             .record_process(records_process)
             .connect(&url)
@@ -232,7 +232,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
     assert_eq!(runs(&hourly(&earlier, "recent")).await, Ok(true));
     earlier.close().await;
 
-    wait_until("the sweep", PATIENCE, async || {
+    wait_until("the sweep", LONG_TIMEOUT, async || {
         // Each of these keepers sweeps as it closes.
         let later = connect(false).await;
         later.latch("latch").remove().await.unwrap();

@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use super::{PATIENCE, enqueue_for};
+use super::{LONG_TIMEOUT, enqueue_for};
 
 /// A way in which one member fails.
 #[derive(Clone, Copy, Debug)]
@@ -73,11 +73,11 @@ async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
     let first = holder
         .mutex("a")
         .lease(Lease::renewed(Duration::from_secs(5)))
-        .max_wait(PATIENCE)
+        .max_wait(LONG_TIMEOUT)
         .lock()
         .await
         .unwrap();
-    let waiter = enqueue_for(&other, "a", Lease::renewed(PATIENCE)).await;
+    let waiter = enqueue_for(&other, "a", Lease::renewed(LONG_TIMEOUT)).await;
     ensemble.isolate(member);
 
     let second = waiter.await.unwrap().unwrap();
@@ -104,13 +104,13 @@ async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(s
     cut_off_holder(&ensemble, follower).await;
 
     // The danger was real: an ordinary client of the follower still sees a node that the majority has deleted.
-    let connector = Client::connector().with_session_timeout(PATIENCE);
+    let connector = Client::connector().with_session_timeout(LONG_TIMEOUT);
     let majority = connector
         .connect(&ensemble.address((follower + 1) % 3).to_string())
         .await;
     let majority = majority.unwrap();
     let exists_for = async |client: &Client| client.check_stat("/trusting").await.unwrap().is_some();
-    wait_until("the session's end", PATIENCE, async || !exists_for(&majority).await).await;
+    wait_until("the session's end", LONG_TIMEOUT, async || !exists_for(&majority).await).await;
     assert!(exists_for(&trusting).await);
 }
 
@@ -132,7 +132,7 @@ async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (S
         let first = holder
             .mutex("a")
             .lease(Lease::renewed(session_timeout))
-            .max_wait(PATIENCE)
+            .max_wait(LONG_TIMEOUT)
             .lock()
             .await
             .unwrap();
@@ -157,7 +157,7 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     let ensemble = quick_to_elect(store).await;
     let url = url_from(&ensemble, 0, 3);
     let (holder, other) = tokio::join!(connect(&url), connect(&url));
-    let first = holder.mutex("a").lease(Lease::renewed(2 * PATIENCE));
+    let first = holder.mutex("a").lease(Lease::renewed(2 * LONG_TIMEOUT));
     let first = first.lock().await.unwrap();
     let is_outage = |result: Result<MutexGuard, Error>| {
         assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
@@ -176,10 +176,10 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     }
 
     let is_busy = async || matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. }));
-    wait_until("an answer", PATIENCE, is_busy).await;
+    wait_until("an answer", LONG_TIMEOUT, is_busy).await;
     let token = first.token();
     first.unlock().await.unwrap();
-    assert!(other.mutex("a").max_wait(PATIENCE).lock().await.unwrap().token() > token);
+    assert!(other.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap().token() > token);
     // The attempts without an answer have left nothing.
-    drop(holder.mutex("free").max_wait(PATIENCE).lock().await.unwrap());
+    drop(holder.mutex("free").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 }

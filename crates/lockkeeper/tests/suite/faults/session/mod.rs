@@ -19,7 +19,7 @@ use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{SessionStore, Store, wait_until};
 use tokio::task::JoinHandle;
 
-use crate::fixture::PATIENCE;
+use crate::fixture::LONG_TIMEOUT;
 
 const ETCD: SessionStore = SessionStore::Consensus(Store::Etcd);
 const ZOOKEEPER: SessionStore = SessionStore::Consensus(Store::ZooKeeper);
@@ -32,13 +32,13 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
 /// Like [`enqueue`], in the session of another lease.
 async fn enqueue_for(keeper: &Keeper, name: &str, lease: Lease) -> JoinHandle<Result<MutexGuard, Error>> {
     let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
-    let (before, mutex) = (waiters().await, keeper.mutex(name).lease(lease).max_wait(PATIENCE));
+    let (before, mutex) = (waiters().await, keeper.mutex(name).lease(lease).max_wait(LONG_TIMEOUT));
     let waiter = tokio::spawn(async move { mutex.lock().await });
-    wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
+    wait_until("a new waiter", LONG_TIMEOUT, async || waiters().await > before).await;
     waiter
 }
 
 async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
     let is_reached = async || keeper.inspect(name).await.unwrap().waiting.len() == count;
-    wait_until("the number of waiters", PATIENCE, is_reached).await;
+    wait_until("the number of waiters", LONG_TIMEOUT, is_reached).await;
 }

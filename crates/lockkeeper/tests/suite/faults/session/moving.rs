@@ -6,7 +6,7 @@ use futures_util::future::{OptionFuture, join_all};
 use lockkeeper::{Keeper, MultiLock, Token};
 use lockkeeper_testkit::{RedisServer, with_parameters};
 
-use super::{ETCD, PATIENCE, ZOOKEEPER};
+use super::{ETCD, LONG_TIMEOUT, ZOOKEEPER};
 use crate::fixture::{LASTING, SessionStore, Site};
 
 /// A row with one fence for each store.
@@ -27,7 +27,7 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Sessi
             .iter()
             .flatten()
             .map(|keeper| keeper.as_ref().unwrap().mutex("order"));
-        let all = mutexes.fold(MultiLock::new(), MultiLock::mutex).max_wait(PATIENCE);
+        let all = mutexes.fold(MultiLock::new(), MultiLock::mutex).max_wait(LONG_TIMEOUT);
         for _ in 0..20 {
             let guard = all.lock().await.unwrap();
             let count = row.lock().unwrap().count;

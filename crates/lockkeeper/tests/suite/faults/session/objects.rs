@@ -5,7 +5,7 @@ use lockkeeper::{Keeper, LatchEnd};
 use lockkeeper_testkit::wait_until;
 use tokio::time::timeout;
 
-use super::{ETCD, PATIENCE, ZOOKEEPER, has_waiters};
+use super::{ETCD, LONG_TIMEOUT, ZOOKEEPER, has_waiters};
 use crate::fixture::{LASTING, SessionStore, Site};
 
 /// Part of each request that writes a record for an operation.
@@ -37,7 +37,7 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     other.try_set_count(2).await.unwrap();
     site.relay.hold_replies_from(write(store));
     let (left, ()) = tokio::join!(latch.count_down(), async {
-        wait_until("the write", PATIENCE, async || other.count().await == Ok(1)).await;
+        wait_until("the write", LONG_TIMEOUT, async || other.count().await == Ok(1)).await;
         assert_eq!(other.count_down().await, Ok(0));
         assert_eq!(other.try_set_count(2).await, Ok(true));
         site.lose_replies();
@@ -53,7 +53,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
     let semaphore = warm_relayed(&site).await.semaphore("s");
     site.relay.hold_requests_from(write(store));
     let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
-        wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0).await;
+        wait_until("the request", LONG_TIMEOUT, async || site.relay.held_bytes() > 0).await;
         site.relay.strand();
     });
     assert_eq!((added, semaphore.total_permits().await), (Ok(()), Ok(3)));
@@ -104,7 +104,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
         let count_down = async || keeper.latch("done").count_down().await.unwrap();
         [count_down().await, count_down().await, count_down().await]
     });
-    let (end, counts) = tokio::join!(timeout(PATIENCE, latch.wait()), join_all(callers));
+    let (end, counts) = tokio::join!(timeout(LONG_TIMEOUT, latch.wait()), join_all(callers));
     let mut counts = counts.concat();
     counts.sort_unstable();
     assert_eq!((end, counts), (Ok(Ok(LatchEnd::Open)), (0..1_200).collect()));

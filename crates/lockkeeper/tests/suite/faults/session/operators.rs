@@ -6,7 +6,7 @@ use lockkeeper::{HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
 
-use super::{PATIENCE, enqueue};
+use super::{LONG_TIMEOUT, enqueue};
 use crate::fixture::{SessionStore, Site, hourly, runs};
 
 /// No renewal is due during a test.
@@ -37,18 +37,18 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
         assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
     }
     for (name, hold) in holds {
-        let lost = timeout(PATIENCE, hold.lost()).await;
+        let lost = timeout(LONG_TIMEOUT, hold.lost()).await;
         assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
     }
     // The other members stay held until the work has stopped.
-    assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_contention());
+    assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
     assert_eq!(multi.unlock().await.ok(), None);
-    drop(operator.mutex("m1").max_wait(PATIENCE).lock().await.unwrap());
+    drop(operator.mutex("m1").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
     assert_eq!(spared.state(), HoldState::Held);
     assert_eq!(keeper.force_unlock_holder("spared", spared.owner()).await, Ok(true));
-    assert_eq!(timeout(PATIENCE, spared.lost()).await, Ok(LossReason::GoneOnServer));
+    assert_eq!(timeout(LONG_TIMEOUT, spared.lost()).await, Ok(LossReason::GoneOnServer));
 }
 
 #[test(multi_thread, long = Store::ALL)]
@@ -79,7 +79,7 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
                 .await
                 .is_ok_and(|found| found.holders.len() == count)
         };
-        wait_until(name, PATIENCE, is_released).await;
+        wait_until(name, LONG_TIMEOUT, is_released).await;
     }
     assert!(other.inspect("job").await.unwrap().mark.is_some());
     assert_eq!(other.semaphore("permits").available_permits().await, Ok(2));

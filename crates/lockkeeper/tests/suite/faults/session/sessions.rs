@@ -27,7 +27,7 @@ async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     let site = Site::on(store).await;
-    let (holder, keeper) = (site.keeper().await, site.relayed("connect-limit=2s").await);
+    let (holder, keeper) = (site.keeper().await, site.relayed("connect-timeout=2s").await);
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper
         .mutex("a")
@@ -46,7 +46,7 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
 #[test(multi_thread, long = SessionStore::ALL.into_iter().filter(|store| matches!(store, SessionStore::Consensus(_))))]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(store: SessionStore) {
     let site = Site::on(store).await;
-    let (holder, keeper) = (site.keeper().await, site.relayed("connect-limit=2s").await);
+    let (holder, keeper) = (site.keeper().await, site.relayed("connect-timeout=2s").await);
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a").lease(Lease::renewed(Duration::from_secs(4)));
     let mut stalled = Box::pin(mutex.lock());

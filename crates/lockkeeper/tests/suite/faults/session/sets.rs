@@ -3,14 +3,14 @@
 use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
 
-use super::{ETCD, PATIENCE};
+use super::{ETCD, LONG_TIMEOUT};
 use crate::fixture::{LASTING, SessionStore, Site};
 
 /// Runs `call`, and counts the requests that it sends after the first reply.
 async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Output = T>) -> (T, u64) {
     site.relay.hold_replies();
     let (output, at_first_reply) = tokio::join!(call, async {
-        wait_until("the first reply", PATIENCE, async || site.relay.held_bytes() > 0).await;
+        wait_until("the first reply", LONG_TIMEOUT, async || site.relay.held_bytes() > 0).await;
         let sent = keeper.round_trips();
         site.relay.release();
         sent
@@ -26,7 +26,7 @@ async fn ten_free_names_take_at_most_two_round_trips(store: SessionStore) {
     let ten = keeper.multi_mutex((0..10).map(|number| number.to_string()));
     // This opens the connections.
     ten.lock().await.unwrap().unlock().await.unwrap();
-    wait_until("at most one later request", PATIENCE, async || {
+    wait_until("at most one later request", LONG_TIMEOUT, async || {
         let (guard, locking) = later_requests(&site, &keeper, ten.lock()).await;
         let (unlocked, unlocking) = later_requests(&site, &keeper, guard.unwrap().unlock()).await;
         unlocked.unwrap();

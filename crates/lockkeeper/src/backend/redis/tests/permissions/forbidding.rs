@@ -8,7 +8,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Value, cmd};
 
-use super::super::PATIENCE;
+use super::super::LONG_TIMEOUT;
 use crate::backend::recipes::samples::{self, WINDOW};
 use crate::backend::recipes::script::{ScriptCall, words_of};
 use crate::backend::redis::inspect::inspect_call;
@@ -58,7 +58,7 @@ pub(super) struct Forbidding {
 impl Forbidding {
     pub(super) async fn on(server: &RedisServer) -> Self {
         let load = async |source| server.query(cmd("SCRIPT").arg(("LOAD", source))).await;
-        let now = WINDOW.use_by - WINDOW.limit;
+        let now = WINDOW.use_by - WINDOW.timeout;
         server.stop_clock(now);
         Self {
             connection: server.connection().await,
@@ -73,7 +73,7 @@ impl Forbidding {
         let now = self.now.fetch_add(1_000, Ordering::Relaxed) + 1_000;
         assert!(now < WINDOW.use_by, "too many steps");
         server.stop_clock(now);
-        wait_until("the new time", PATIENCE, async || {
+        wait_until("the new time", LONG_TIMEOUT, async || {
             let (seconds, micros): (u64, u64) = cmd("TIME").query_async(&mut self.connection.clone()).await.unwrap();
             seconds * 1_000_000 + micros >= now
         })

@@ -199,10 +199,10 @@ async fn each_base_permission_is_needed() {
         if let Ok(engine) = &connected {
             let target = trial.target(&MUTEX, "base");
             let step = asking(&target, &owner());
-            drop(engine.perform(Lane::Foreground, step.into(), LIMIT).await);
+            drop(engine.perform(ConnectionKind::Foreground, step.into(), LIMIT).await);
             let subscription = engine.listen(target.channel());
             if !["subscribe", "evalsha", "script|load"].contains(command) {
-                tokio::time::timeout(PATIENCE, subscription.channel().becomes_live())
+                tokio::time::timeout(LONG_TIMEOUT, subscription.channel().becomes_live())
                     .await
                     .unwrap();
             }
@@ -220,7 +220,7 @@ async fn each_base_permission_is_needed() {
 
 async fn until_refused(trial: &Trial, command: &str) {
     let wanted = ("command".to_owned(), command.to_owned());
-    lockkeeper_testkit::wait_until("a refusal", PATIENCE, async || {
+    lockkeeper_testkit::wait_until("a refusal", LONG_TIMEOUT, async || {
         let refused = trial.refused().await;
         if refused.contains(&wanted) {
             Ok(())

@@ -49,10 +49,10 @@ impl PostgresConfig {
             Some("require") => ChannelBinding::Require,
             Some(_) => return Err(invalid("channel_binding must be disable, prefer or require")),
         });
-        if let (Some(seconds), None) = (get("connect_timeout"), parameters.get("connect-limit")) {
+        if let (Some(seconds), None) = (get("connect_timeout"), parameters.get("connect-timeout")) {
             let seconds = seconds.parse::<u16>();
-            let limit = seconds.map_err(|_| invalid("connect_timeout must be a number of seconds"))?;
-            options.connect_limit = options.connect_limit.max(Duration::from_secs(limit.into()));
+            let timeout = seconds.map_err(|_| invalid("connect_timeout must be a number of seconds"))?;
+            options.connect_timeout = options.connect_timeout.max(Duration::from_secs(timeout.into()));
         }
         let path = Some(decode(url.path.trim_start_matches('/'))?).filter(|path| !path.is_empty());
         if let Some(database) = setting(parameters, "dbname", path) {

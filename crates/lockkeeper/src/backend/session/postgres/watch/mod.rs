@@ -276,7 +276,7 @@ impl PolledWatches {
 ///
 /// A semaphore's waiter then reads all applicants, so those far from the head wait longer. They lose little, because
 /// the heartbeats of the others find expired sessions too.
-pub(super) fn watch_limit(seen: &Snapshot, entries: &[Entry]) -> Duration {
+pub(super) fn watch_timeout(seen: &Snapshot, entries: &[Entry]) -> Duration {
     let awaited = if entries.is_empty() { &seen.entries } else { entries };
     let time_left = awaited.iter().filter_map(|entry| entry.time_left).min();
     let position = entries.first().map_or(0, |ahead| ahead.position);

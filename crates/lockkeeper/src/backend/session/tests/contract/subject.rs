@@ -16,7 +16,7 @@ use crate::simulation::{CallKind, Flavour, Matcher, Network, Rule, SessionModel,
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Where {
@@ -70,7 +70,7 @@ impl Subject {
                 )
             }
         };
-        Self::Real(flavour, with_parameters(&url, "connect-limit=30s"), relay)
+        Self::Real(flavour, with_parameters(&url, "connect-timeout=30s"), relay)
     }
 
     pub(super) const fn model(&self) -> Option<&SessionModel> {
@@ -160,7 +160,7 @@ impl HeldBack<'_> {
     pub(super) async fn caught(&self) {
         match self {
             Self::Model(_, rule) => rule.fired().await,
-            Self::Real(relay) => wait_until("a held message", PATIENCE, async || relay.held_bytes() > 0).await,
+            Self::Real(relay) => wait_until("a held message", LONG_TIMEOUT, async || relay.held_bytes() > 0).await,
         }
     }
 

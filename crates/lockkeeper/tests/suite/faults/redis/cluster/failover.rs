@@ -31,7 +31,7 @@ async fn a_slot_that_moves_takes_its_locks_along() {
         async move { mutex.lock().await }
     });
     let error = second.mutex("{moving}:tried").try_lock().await.unwrap_err();
-    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     assert_eq!(held.state(), HoldState::Held);
     cluster.end_move(slot, from, to).await;
     let new = soon("a new lock", new).await.unwrap().unwrap();
@@ -77,7 +77,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let started = Instant::now();
     let wait = Duration::from_millis(300);
     let error = keeper.mutex(&name).max_wait(wait).lock().await.unwrap_err();
-    assert!(!error.is_contention(), "{error:?}");
+    assert!(!error.is_busy(), "{error:?}");
     assert_in_time!(started.elapsed() < wait + Duration::from_secs(2));
     cluster.takes_over(0).await;
     let guard = soon("the lock on the new master", async {
@@ -122,7 +122,7 @@ async fn a_shard_that_is_down_fails_alone() {
         .lock()
         .await
         .unwrap_err();
-    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     soon("the loss", held.lost()).await;
     assert_eq!(safe.state(), HoldState::Held, "renewed beside the shard that is down");
     let guard = keeper.mutex(&names[2]).lock().await.unwrap();

@@ -160,7 +160,7 @@ async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     drop(held);
     let wait = Duration::from_millis(500);
     let error = second.multi_mutex(&names).max_wait(wait).lock().await.unwrap_err();
-    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     for index in [0, 2] {
         let guard = soon("a name of another shard", second.mutex(&names[index]).lock())
             .await

@@ -219,7 +219,7 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
 async fn a_call_dropped_outside_tokio_is_not_sent_later() {
     let bed = Bed::new(Layout::Redisson);
     let handshake = bed.proxy().on(Matcher::command("HELLO")).hold_requests();
-    let keeper = Keeper::connect_lazy(&format!("{}?connect-limit=30s", bed.url())).unwrap();
+    let keeper = Keeper::connect_lazy(&format!("{}?connect-timeout=30s", bed.url())).unwrap();
     // Enough names for a batch.
     let mutexes: Vec<_> = (0..20).map(|n| bed.mutex(&keeper, &format!("dropped:{n}"))).collect();
     let cancelling = move || mutexes.iter().all(|mutex| mutex.lock().now_or_never().is_none());

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{RedisServer, assert_invalid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, PATIENCE, SOON, soon, spawn};
+use crate::fixture::{Bed, LONG_TIMEOUT, SOON, soon, spawn};
 
 /// Asserts an acquire within half of the default lease, which proves a release.
 async fn is_free_soon(other: &Mutex, what: &str) {
@@ -66,7 +66,7 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
         ("shut down in the background", Runtime::shutdown_background),
         ("shut down with a limit", |runtime| {
             // A shutdown that hangs until this limit meets the watchdog.
-            runtime.shutdown_timeout(PATIENCE * 2);
+            runtime.shutdown_timeout(LONG_TIMEOUT * 2);
         }),
     ]
 }

@@ -56,7 +56,7 @@ async fn a_success_counts_only_once_the_replicas_have_the_mark() {
         };
         // The first of these has confirmed the grant.
         wait_until("a second write of the mark", SOON, async || waits().await >= 3).await;
-        group.mend_link(1).await;
+        group.restore_link(1).await;
     };
     assert_eq!(tokio::join!(call, retried).0, Ok(Some(())));
     assert!(has(&group, 1, MARK).await && has(&group, 2, MARK).await);

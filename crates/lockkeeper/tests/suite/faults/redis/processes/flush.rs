@@ -8,11 +8,11 @@ use lockkeeper::{Keeper, Layout, MutexGuard};
 use lockkeeper_testkit::lanes::Runtime;
 
 use crate::fixture::worker::{Worker, start};
-use crate::fixture::{Bed, PATIENCE, SOON, ms, spawn, until};
+use crate::fixture::{Bed, LONG_TIMEOUT, SOON, ms, spawn, until};
 
 /// A holder on a frozen server.
-async fn stuck(flush_limit: Duration) -> (Bed, Keeper, MutexGuard) {
-    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_limit(flush_limit));
+async fn stuck(flush_timeout: Duration) -> (Bed, Keeper, MutexGuard) {
+    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_timeout(flush_timeout));
     let keeper = builder.connect(&bed.server().url()).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     bed.server().freeze();
@@ -51,19 +51,19 @@ async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: 
 
 #[test(timed)]
 async fn nothing_waits_without_a_release_or_after_closing() {
-    let (bed, keeper, guard) = stuck(PATIENCE).await;
+    let (bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
     assert!(time_to_end(keeper) < SOON);
     bed.server().thaw();
     guard.unlock().await.unwrap();
 
-    let (_bed, keeper, guard) = stuck(PATIENCE).await;
+    let (_bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
     assert!(keeper.close_within(ms(1)).await.timed_out);
     assert!(time_to_end((guard, keeper)) < SOON);
 }
 
 #[test(timed = [true, false], multi_thread)]
 async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
-    let (bed, keeper, guard) = stuck(PATIENCE).await;
+    let (bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
     let (began, dropping) = (Instant::now(), async move { drop((guard, keeper)) });
     if is_task {
         spawn(dropping).await.unwrap();
@@ -89,7 +89,7 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
 
 #[test(timed)]
 async fn the_limit_of_a_resignation_starts_after_the_margin() {
-    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_limit(ms(500)));
+    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_timeout(ms(500)));
     let keeper = builder.connect(&bed.server().url()).await.unwrap();
     let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();
     until("the term", async || candidacy.is_leader()).await;

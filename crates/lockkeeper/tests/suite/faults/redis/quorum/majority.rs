@@ -91,7 +91,7 @@ async fn a_failed_write_is_reported_by_each_node() {
     }
     let error = keeper.mutex("a").try_lock().await.unwrap_err();
     assert!(
-        !error.is_unreachable() && !error.is_contention() && !error.is_retryable(),
+        !error.is_unreachable() && !error.is_busy() && !error.is_retryable(),
         "{error:?}"
     );
     let Error::NoQuorum { nodes, .. } = &error else {

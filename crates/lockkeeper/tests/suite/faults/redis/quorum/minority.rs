@@ -70,7 +70,7 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too() {
         other.unlock().await.unwrap();
     }
     let refused = soon("a refusal", bed.mutex(&second, "a").lease(LONG).try_lock()).await;
-    assert!(refused.unwrap_err().is_contention());
+    assert!(refused.unwrap_err().is_busy());
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();

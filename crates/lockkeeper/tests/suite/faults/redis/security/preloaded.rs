@@ -9,7 +9,7 @@ use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server with a user that relies on preloaded scripts.
 fn server() -> RedisServer {
@@ -64,15 +64,15 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     let shortest = || guards.iter().map(MutexGuard::remaining).min().unwrap();
     clock.until_renewed(shortest).await;
     for (mutex, guard) in mutexes.iter().zip(guards) {
-        assert!(mutex.try_lock().await.unwrap_err().is_contention());
+        assert!(mutex.try_lock().await.unwrap_err().is_busy());
         guard.unlock().await.unwrap();
         let stuck = mutex.lock().await.unwrap();
         assert!(keeper.force_unlock(stuck.name()).await.unwrap());
         assert!(stuck.unlock().await.unwrap_err().is_lost());
     }
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let waiting = spawn(async move { other.mutex("a").max_wait(PATIENCE).lock().await });
-    lockkeeper_testkit::wait_until("a subscriber", PATIENCE, async || {
+    let waiting = spawn(async move { other.mutex("a").max_wait(LONG_TIMEOUT).lock().await });
+    lockkeeper_testkit::wait_until("a subscriber", LONG_TIMEOUT, async || {
         let channels = server.pubsub_channels().await;
         if channels.is_empty() { Err(channels) } else { Ok(()) }
     })
@@ -93,7 +93,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
 async fn a_missing_script_error_names_the_remedy() {
     let server = server();
     let keeper = Keeper::connect(&url(&server)).await.unwrap();
-    let error = keeper.mutex("a").max_wait(PATIENCE).lock().await.unwrap_err();
+    let error = keeper.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap_err();
     let text = format!("{error} {error:?}");
     let Error::Refused { refusal, effect, .. } = error else {
         panic!("{text}");
@@ -148,7 +148,7 @@ async fn scripts_are_loaded_into_replicas_too() {
     }
     // An unreachable replica is reported, and the other servers still get the scripts.
     cluster.replica(0).freeze();
-    let loaded = load_scripts(&format!("{}?connect-limit=1s", cluster.url())).await;
+    let loaded = load_scripts(&format!("{}?connect-timeout=1s", cluster.url())).await;
     let failed: Vec<_> = loaded.iter().filter(|(_, result)| result.is_err()).collect();
     assert_eq!(failed.len(), 1, "{loaded:?}");
     assert_eq!(failed[0].0, cluster.replica(0).address().to_string());

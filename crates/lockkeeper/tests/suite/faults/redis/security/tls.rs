@@ -9,7 +9,7 @@ use crate::fixture::HOUR;
 use crate::fixture::clock::SteeredClock;
 
 const SECRET: &str = "hunter2-canary";
-const PATIENCE: Duration = Duration::from_secs(10);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server with a password and a TLS port.
 fn start() -> (RedisServer, Certificates) {
@@ -63,8 +63,8 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     let lease = Lease::renewed(HOUR);
     let guard = first.mutex("a").lease(lease).lock().await.unwrap();
 
-    let waiting = tokio::spawn(async move { second.mutex("a").max_wait(PATIENCE).lock().await });
-    wait_until("a subscriber", PATIENCE, async || {
+    let waiting = tokio::spawn(async move { second.mutex("a").max_wait(LONG_TIMEOUT).lock().await });
+    wait_until("a subscriber", LONG_TIMEOUT, async || {
         match server.pubsub_channels().await {
             channels if channels.len() == 2 => Ok(()),
             channels => Err(channels),
@@ -174,7 +174,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
         .unwrap();
     keeper
         .mutex("a")
-        .max_wait(PATIENCE)
+        .max_wait(LONG_TIMEOUT)
         .lock()
         .await
         .unwrap()
@@ -205,7 +205,7 @@ async fn a_dead_tls_server_is_unreachable_and_no_fault_of_tls() {
     needs!(Need::Tls);
     let (server, tls) = start();
     server.freeze();
-    let error = Keeper::connect(&(good_url(&server, &tls) + "&connect-limit=300ms"))
+    let error = Keeper::connect(&(good_url(&server, &tls) + "&connect-timeout=300ms"))
         .await
         .unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");

@@ -12,7 +12,7 @@ use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
 
 /// The time limit for a hung test. It allows for a failover of several seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Three masters that require client certificates, and whose own certificate is for `name`.
 async fn start(
@@ -35,7 +35,7 @@ fn url_of(cluster: &RedisCluster, tls: &Certificates, host: &str) -> String {
 async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
     for index in 0..3 {
         let name = name_on(cluster, index).await;
-        let guard = keeper.mutex(&name).max_wait(PATIENCE).lock().await.unwrap();
+        let guard = keeper.mutex(&name).max_wait(LONG_TIMEOUT).lock().await.unwrap();
         assert!(
             exists(cluster.master(index), &name).await,
             "{name} is on master {index}"
@@ -57,11 +57,11 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         let lease = Lease::renewed(HOUR);
         let guard = first.mutex(&name).lease(lease).lock().await.unwrap();
         let waiting = spawn({
-            let mutex = second.mutex(&name).max_wait(PATIENCE);
+            let mutex = second.mutex(&name).max_wait(LONG_TIMEOUT);
             async move { mutex.lock().await }
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
-        wait_until("a subscription in the shard", PATIENCE, async || {
+        wait_until("a subscription in the shard", LONG_TIMEOUT, async || {
             let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
             if reported.contains(&channel) {
                 Ok(())
@@ -91,7 +91,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     let guard = keeper.mutex(&name).lock().await.unwrap();
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;
-    guard.extend(PATIENCE).await.unwrap();
+    guard.extend(LONG_TIMEOUT).await.unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 
     let name = name_on(&cluster, 2).await;

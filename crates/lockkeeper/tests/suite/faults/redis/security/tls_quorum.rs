@@ -10,7 +10,7 @@ use super::are_encrypted;
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn url(masters: &[RedisServer], parameters: &str) -> String {
     let hosts: Vec<String> = masters.iter().map(|one| one.tls_address().to_string()).collect();
@@ -38,11 +38,11 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     let guard = first.mutex("name").lease(lease).lock().await.unwrap();
     assert!(matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. })));
     let waiting = spawn({
-        let mutex = second.mutex("name").max_wait(PATIENCE);
+        let mutex = second.mutex("name").max_wait(LONG_TIMEOUT);
         async move { mutex.lock().await }
     });
     for master in &masters {
-        wait_until("a listener", PATIENCE, async || {
+        wait_until("a listener", LONG_TIMEOUT, async || {
             let reported: Vec<String> = master.query(cmd("PUBSUB").arg("CHANNELS")).await;
             if reported.is_empty() { Err(reported) } else { Ok(()) }
         })

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::{HoldState, Keeper, Lease, Unlocked};
 
 use super::are_encrypted;
-use crate::fixture::PATIENCE;
+use crate::fixture::LONG_TIMEOUT;
 
 #[test(long, multi_thread)]
 async fn the_master_is_found_and_followed_over_tls() {
@@ -30,7 +30,7 @@ async fn the_master_is_found_and_followed_over_tls() {
     for sentinel in group.sentinels() {
         let port = format!(":{}", sentinel.tls_address().port());
         // Ignore this query's connection. The keeper's subscription and the other sentinels remain.
-        wait_until("our subscription, over TLS", PATIENCE, async || {
+        wait_until("our subscription, over TLS", LONG_TIMEOUT, async || {
             let mut clients = sentinel.client_list().await;
             clients.retain(|client| !client.command().starts_with("client"));
             let is_there = clients.iter().any(|client| client.field("sub") == "1");
@@ -42,7 +42,7 @@ async fn the_master_is_found_and_followed_over_tls() {
 
     // Wait for replication, so that the lock survives the failover.
     for replica in [1, 2] {
-        wait_until("a copy", PATIENCE, async || {
+        wait_until("a copy", LONG_TIMEOUT, async || {
             let found: u64 = group.nodes()[replica].query(redis::cmd("EXISTS").arg("name")).await;
             if found == 1 { Ok(()) } else { Err(found) }
         })
@@ -50,7 +50,7 @@ async fn the_master_is_found_and_followed_over_tls() {
     }
     group.nodes()[0].kill();
     let promoted = group.master_other_than(0).await;
-    wait_until("the hold on the new master", PATIENCE, async || match guard.state() {
+    wait_until("the hold on the new master", LONG_TIMEOUT, async || match guard.state() {
         HoldState::Held if keeper.inspect("name").await.is_ok_and(|seen| seen.is_held()) => Ok(()),
         state => Err(state),
     })

@@ -60,7 +60,7 @@ async fn too_few_confirmations_undo_the_grant() {
     group.cut_link(1);
     let error = soon("a refusal", strict.mutex("name").try_lock()).await.unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
-    assert!(error.is_retryable() && !error.is_contention());
+    assert!(error.is_retryable() && !error.is_busy());
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
     // A waiting call fails at once too. Its wait is for the lock, not for replicas.
     let error = soon("a refusal", strict.mutex("name").max_wait(SOON).lock())
@@ -75,7 +75,7 @@ async fn too_few_confirmations_undo_the_grant() {
     guard.unlock().await.unwrap();
     // A release needs no confirmation.
     before.unlock().await.unwrap();
-    group.mend_link(1).await;
+    group.restore_link(1).await;
     for keeper in [&strict, &also] {
         let guard = soon("the lock", keeper.mutex("name").lock()).await.unwrap();
         guard.unlock().await.unwrap();
@@ -140,7 +140,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     })
     .await;
     assert_eq!(guard.state(), HoldState::Doubtful);
-    group.mend_link(2).await;
+    group.restore_link(2).await;
     wait_until("a confirmed hold", SOON, async || match guard.state() {
         HoldState::Held => Ok(()),
         other => Err(other),

@@ -276,7 +276,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
         async { keeper.semaphore("h").max_wait(wait).acquire().await.unwrap_err() },
         async { keeper.election("i").max_wait(wait).campaign().await.unwrap_err() },
         async { keeper.latch("j").max_wait(wait).wait().await.unwrap_err() },
-        async { (Keeper::connect(&format!("{}?connect-limit=100ms", bed.url())).await).unwrap_err() },
+        async { (Keeper::connect(&format!("{}?connect-timeout=100ms", bed.url())).await).unwrap_err() },
     ));
     for error in &errors {
         assert!(

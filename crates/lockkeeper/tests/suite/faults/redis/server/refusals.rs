@@ -46,7 +46,7 @@ async fn load_scripts(bed: &Bed) {
 fn refusal_of(error: &Error) -> Refusal {
     let shown = format!("{error} {error:?}");
     assert!(!shown.contains(CANARY), "a password in {shown}");
-    assert!(!error.is_contention() && !error.is_unreachable(), "{error:?}");
+    assert!(!error.is_busy() && !error.is_unreachable(), "{error:?}");
     match error {
         Error::Refused { refusal, .. } => *refusal,
         other => panic!("no refusal: {other:?}"),
@@ -240,7 +240,7 @@ async fn a_loading_server_is_waited_for() {
         .lock()
         .await
         .unwrap_err();
-    assert!(!error.is_contention(), "{error:?}");
+    assert!(!error.is_busy(), "{error:?}");
     let guard = soon(
         "the lock afterwards",
         bed.mutex(&keeper, "loaded").max_wait(SOON).lock(),
@@ -366,7 +366,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
     limit(&mut admin, list.lines().count()).await;
     let error = Keeper::connect(&bed.server().url()).await.unwrap_err();
-    assert!(!error.is_contention(), "{error:?}");
+    assert!(!error.is_busy(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
     let reported = matches!(
         error,

@@ -60,7 +60,7 @@ async fn the_next_hold_after_an_outage_survives() {
 ///
 /// The pause before the next attempt has then grown beyond `lease`.
 async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Duration, lease: Duration) {
-    let keeper = Keeper::connect(&format!("{}?connect-limit=30s", bed.proxy().url())).await;
+    let keeper = Keeper::connect(&format!("{}?connect-timeout=30s", bed.proxy().url())).await;
     let keeper = keeper.unwrap();
     let guard = bed.mutex(&keeper, "before").lock().await.unwrap();
     outage();

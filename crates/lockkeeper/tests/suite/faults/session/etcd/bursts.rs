@@ -39,7 +39,7 @@ async fn on_a_slow_server(site: &Site, burst: impl AsyncFnOnce(&Keeper)) {
     };
     tokio::select! {
         () = is_in_doubt => panic!("the unrelated hold is {:?}", unrelated.state()),
-        ended = timeout(PATIENCE * 10, async { tokio::join!(waves, burst(&keeper)) }) => drop(ended.unwrap()),
+        ended = timeout(LONG_TIMEOUT * 10, async { tokio::join!(waves, burst(&keeper)) }) => drop(ended.unwrap()),
     }
     assert_eq!(unrelated.unlock().await, Ok(Unlocked::Freed));
 }

@@ -10,7 +10,7 @@ use lockkeeper::{MutexGuard, Unlocked};
 
 use super::access::{assert_denied, with_user};
 use super::*;
-use crate::fixture::{PATIENCE, Site};
+use crate::fixture::{LONG_TIMEOUT, Site};
 
 /// Further calls wait for a reply to one of so many requests.
 const SENDERS: u64 = 8;
@@ -57,7 +57,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
     let site = Site::on(Store::Etcd).await;
     let (keeper, other) = (site.keeper().await, site.keeper().await);
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
-    wait_until("a group around the busy name", PATIENCE, async || {
+    wait_until("a group around the busy name", LONG_TIMEOUT, async || {
         let names = new_names();
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
         let before = keeper.round_trips();
@@ -82,7 +82,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     etcdctl(&server, "auth enable");
     let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
-    wait_until("a group with the forbidden name", PATIENCE, async || {
+    wait_until("a group with the forbidden name", LONG_TIMEOUT, async || {
         let (before, denied) = (keeper.round_trips(), transactions_with(&server, "Denied").await);
         let mut results = try_lock_all(&keeper, &new_names()).await;
         assert!(keeper.round_trips() - before <= CALLERS as u64 + 1);
@@ -97,7 +97,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
 async fn a_group_beyond_the_limit_of_the_server_fails_no_call() {
     let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
     let [keeper] = keepers(&server.url()).await;
-    wait_until("a refused group", PATIENCE, async || {
+    wait_until("a refused group", LONG_TIMEOUT, async || {
         unlock_all(unwrap_all(try_lock_all(&keeper, &new_names()).await)).await;
         transactions_with(&server, "InvalidArgument").await > 0
     })
@@ -139,18 +139,18 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
         let is_stuck = |stored: Vec<String>| {
             stored.len() == CALLERS - 1 || BTreeSet::from_iter(stored).len() as u64 >= SENDERS - 1
         };
-        wait_until("the grants", PATIENCE, async || is_stuck(revisions(&site))).await;
+        wait_until("the grants", LONG_TIMEOUT, async || is_stuck(revisions(&site))).await;
         let stored = revisions(&site);
         site.lose_replies();
         BTreeSet::from_iter(&stored).len() < stored.len()
     };
     let lose_releases = async || {
-        wait_until("a release", PATIENCE, async || revisions(&site).len() < CALLERS - 1).await;
+        wait_until("a release", LONG_TIMEOUT, async || revisions(&site).len() < CALLERS - 1).await;
         site.lose_replies();
     };
-    wait_until("a lost group", PATIENCE, async || {
+    wait_until("a lost group", LONG_TIMEOUT, async || {
         let names = new_names();
-        let lock = async |name: &String| keeper.mutex(name).max_wait(PATIENCE).lock().await;
+        let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
         site.relay.hold_replies();
         let (results, was_grouped) = tokio::join!(join_all(names.iter().map(lock)), lose_grants());
         let guards = unwrap_all(results);
@@ -173,14 +173,14 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     relay.hold_requests();
     tokio::select! {
         results = try_lock_all(&keeper, &names) => panic!("{results:?}"),
-        () = wait_until("the requests", PATIENCE, async || relay.held_bytes() as u64 > SENDERS * 200) => {}
+        () = wait_until("the requests", LONG_TIMEOUT, async || relay.held_bytes() as u64 > SENDERS * 200) => {}
     }
     relay.strand();
-    let lock = async |name: &String| keeper.mutex(name).max_wait(PATIENCE).lock().await;
+    let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
     unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
     let handled = transactions_with(&server, "").await;
     relay.release();
     let have_arrived = async || transactions_with(&server, "").await > handled;
-    wait_until("the late transactions", PATIENCE, have_arrived).await;
+    wait_until("the late transactions", LONG_TIMEOUT, have_arrived).await;
     assert_eq!(stored_keys(&server, "row"), [""; 0]);
 }

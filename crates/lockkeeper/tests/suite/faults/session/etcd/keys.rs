@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use lockkeeper::{MultiLock, Refusal};
 
 use super::*;
-use crate::fixture::{HOUR, PATIENCE};
+use crate::fixture::{HOUR, LONG_TIMEOUT};
 
 pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
     let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
@@ -16,7 +16,7 @@ pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> 
         Err(error) if error.is_unreachable() => Err(error),
         answer => Ok(answer.unwrap()),
     };
-    while let Some(found) = wait_until("a page", PATIENCE, &mut next).await {
+    while let Some(found) = wait_until("a page", LONG_TIMEOUT, &mut next).await {
         names.insert(found.name);
     }
     names
@@ -151,7 +151,7 @@ async fn a_scan_continues_after_its_first_page() {
     let mut guards = Vec::new();
     for group in 0..11 {
         let names = (0..100).map(|member| format!("{group}:{member}"));
-        guards.push(keeper.multi_mutex(names).max_wait(PATIENCE).lock().await.unwrap());
+        guards.push(keeper.multi_mutex(names).max_wait(LONG_TIMEOUT).lock().await.unwrap());
     }
     assert_eq!(scanned(&keeper, "*:0").await.len(), 11);
 }
@@ -160,7 +160,7 @@ async fn a_scan_continues_after_its_first_page() {
 async fn unrelated_data_is_neither_waited_for_nor_removed() {
     let (server, root, [keeper]) = shared().await;
     etcdctl(server, &format!("put {root}/config/1 precious"));
-    let mutex = keeper.mutex("config").max_wait(PATIENCE);
+    let mutex = keeper.mutex("config").max_wait(LONG_TIMEOUT);
     for result in [
         mutex.lock().await.map(drop),
         mutex.try_lock().await.map(drop),
@@ -184,7 +184,7 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     etcdctl(server, &format!("put --lease={lease} {root}/mixed/{lease} peer"));
     let (mutex, election) = (keeper.mutex("mixed"), keeper.election("mixed"));
     let is_refused = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
-    let refusal = wait_until("another kind", PATIENCE, is_refused);
+    let refusal = wait_until("another kind", LONG_TIMEOUT, is_refused);
     tokio::select! {
         guard = mutex.lock() => panic!("two holders: {guard:?}"),
         () = refusal => {}
@@ -240,7 +240,7 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
     two.unlock().await.unwrap();
     assert!(stored_keys(&server, "held").is_empty());
     etcdctl(&server, "alarm disarm");
-    drop(keeper.mutex("more").max_wait(PATIENCE).lock().await.unwrap());
+    drop(keeper.mutex("more").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 }
 
 #[test(stores)]

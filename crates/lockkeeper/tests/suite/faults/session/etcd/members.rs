@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::faults::session::enqueue_for;
-use crate::fixture::PATIENCE;
+use crate::fixture::LONG_TIMEOUT;
 
 #[test(timed)]
 async fn a_short_session_moves_past_silent_and_dead_members() {
@@ -42,14 +42,14 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let lease = Lease::renewed(Duration::from_secs(3_600));
     open_session(&keeper, lease).await.unlock().await.unwrap();
     relay.hold_requests();
-    let mutex = keeper.mutex("a").lease(lease).max_wait(PATIENCE);
+    let mutex = keeper.mutex("a").lease(lease).max_wait(LONG_TIMEOUT);
     let locking = tokio::spawn(async move { mutex.lock().await });
-    wait_until("the transaction", PATIENCE, async || relay.held_bytes() > 150).await;
+    wait_until("the transaction", LONG_TIMEOUT, async || relay.held_bytes() > 150).await;
     relay.strand();
     locking.await.unwrap().unwrap().unlock().await.unwrap();
     let before = transactions().await;
     relay.release();
-    wait_until("the late transaction", PATIENCE, async || transactions().await > before).await;
+    wait_until("the late transaction", LONG_TIMEOUT, async || transactions().await > before).await;
     drop(keeper.mutex("a").try_lock().await.unwrap());
 }
 
@@ -65,7 +65,7 @@ async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
     while_down();
     server.restart(0).await;
     let are_replaced = async || leases().iter().all(|lease| !old_leases.contains(lease));
-    wait_until("new leases", PATIENCE, are_replaced).await;
+    wait_until("new leases", LONG_TIMEOUT, are_replaced).await;
 }
 
 #[test(timed)]
@@ -117,12 +117,12 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let lose_replies = || (1..).zip(&all).for_each(|(lost, (_, relay))| relay.lose_reply(lost));
     replace_all_leases(&server, lose_replies).await;
     join_all((1..).zip(&all).map(async |(lost, (keeper, _)): (u32, _)| {
-        let mutex = keeper.mutex(lost.to_string()).max_wait(PATIENCE);
+        let mutex = keeper.mutex(lost.to_string()).max_wait(LONG_TIMEOUT);
         let guard = mutex.lock().await.unwrap();
         let before = Instant::now() + guard.remaining() + Duration::from_secs(1);
         let is_lost = || matches!(guard.state(), HoldState::Lost(_));
         let is_decided = async || is_lost() || Instant::now() + guard.remaining() > before;
-        wait_until("the next heartbeat", PATIENCE, is_decided).await;
+        wait_until("the next heartbeat", LONG_TIMEOUT, is_decided).await;
         assert!(!is_lost(), "reply {lost} of {replies}");
     }))
     .await;
@@ -140,7 +140,7 @@ async fn a_session_that_ends_during_the_move_leaves_no_lease() {
     // This request moves the keys.
     relay.hold_replies_from("lockkeeper_process");
     server.restart(0).await;
-    wait_until("the move", PATIENCE, async || relay.held_bytes() > 0).await;
+    wait_until("the move", LONG_TIMEOUT, async || relay.held_bytes() > 0).await;
     etcdctl(&server, &format!("lease revoke {}", listed.lines().nth(1).unwrap()));
     relay.release();
     let has_no_lease = async || etcdctl(&server, "lease list").starts_with("found 0 ");

@@ -13,7 +13,7 @@ use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 
 use super::enqueue;
-use crate::fixture::{LASTING, PATIENCE};
+use crate::fixture::{LASTING, LONG_TIMEOUT};
 
 /// Runs `etcdctl` with the words of `line`, and returns its output.
 fn etcdctl(server: &Ensemble, line: &str) -> String {
@@ -71,7 +71,7 @@ async fn metric(server: &Ensemble, parts: &[&str]) -> u64 {
 }
 
 async fn wait_for_watches(server: &Ensemble, count: u64) {
-    wait_until("the number of watches", PATIENCE, async || {
+    wait_until("the number of watches", LONG_TIMEOUT, async || {
         let found = metric(server, &["mvcc_watcher_total"]).await;
         if found == count { Ok(()) } else { Err(found) }
     })

@@ -4,7 +4,7 @@ use lockkeeper::LossReason;
 use tokio::time::timeout;
 
 use super::*;
-use crate::fixture::PATIENCE;
+use crate::fixture::LONG_TIMEOUT;
 
 /// Revokes the lease that is named in an entry's value.
 fn revoke(server: &Ensemble, key: &str) {
@@ -20,7 +20,7 @@ async fn a_holder_learns_of_its_revoked_lease_and_gets_a_new_one() {
     let waiter = enqueue(&other, "a").await;
     revoke(server, &stored_keys(server, &format!("{root}/a/"))[0]);
     assert!(waiter.await.unwrap().unwrap().token() > guard.token());
-    assert_eq!(timeout(PATIENCE, guard.lost()).await.unwrap(), LossReason::GoneOnServer);
+    assert_eq!(timeout(LONG_TIMEOUT, guard.lost()).await.unwrap(), LossReason::GoneOnServer);
     drop(holder.mutex("b").try_lock().await.unwrap());
 }
 
@@ -31,7 +31,7 @@ async fn a_waiter_whose_lease_is_revoked_goes_to_the_end_of_the_queue() {
     let guard = holder.mutex("a").lock().await.unwrap();
     let (first, second) = (enqueue(&first, "a").await, enqueue(&second, "a").await);
     revoke(server, &queue()[1]);
-    wait_until("a new entry", PATIENCE, async || queue().len() == 3).await;
+    wait_until("a new entry", LONG_TIMEOUT, async || queue().len() == 3).await;
     assert!(!first.is_finished() && !second.is_finished());
     guard.unlock().await.unwrap();
     let token = second.await.unwrap().unwrap().token();

@@ -144,7 +144,7 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
         let password = *source.lock().unwrap();
         async move { Ok(Credentials::password(password).user("app")) }
     });
-    let keeper = builder.connect(&(server.url() + "?connect-limit=20s")).await.unwrap();
+    let keeper = builder.connect(&(server.url() + "?connect-timeout=20s")).await.unwrap();
     let guard = lock(&keeper, "a").await;
     server.sql("ALTER USER app PASSWORD 'second'").await;
     *current.lock().unwrap() = "second";

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, State
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-use super::{PATIENCE, Site, assert_refused, beating, enqueue, lock, next_heartbeat, quiet, site, try_connect};
+use super::{LONG_TIMEOUT, Site, assert_refused, beating, enqueue, lock, next_heartbeat, quiet, site, try_connect};
 use crate::fixture::{HOUR, soon, spawn, until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
     }
     let loss = timeout(Duration::from_secs(45), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
-    let _second = keeper.mutex("b").max_wait(PATIENCE).lock().await.unwrap();
+    let _second = keeper.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     drop(guard);
     site.is_without("a").await;
@@ -182,7 +182,7 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
     let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
     let mut delays = Vec::new();
     for index in [0, 300, 500, 700, 1_000] {
-        let any = other.any_mutex(&names).max_wait(PATIENCE);
+        let any = other.any_mutex(&names).max_wait(LONG_TIMEOUT);
         let waiter = spawn(async move { any.lock().await });
         sleep(Duration::from_secs(4)).await;
         guards.remove(index).unlock().await.unwrap();

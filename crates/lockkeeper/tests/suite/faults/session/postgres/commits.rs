@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
 
-use super::{Duration, Lease, PATIENCE, enqueue, is_busy, lock, mutex, quiet, site, try_connect};
+use super::{Duration, Lease, LONG_TIMEOUT, enqueue, is_busy, lock, mutex, quiet, site, try_connect};
 use crate::fixture::{soon, spawn};
 
 /// Part of each request that adds the entry of a mutex.
@@ -93,7 +93,7 @@ async fn a_cancelled_acquire_that_arrives_late_is_refused() {
     site.relay.hold_requests_from(ADDITION);
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the request was not held"),
-        () = wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0) => {}
+        () = wait_until("the request", LONG_TIMEOUT, async || site.relay.held_bytes() > 0) => {}
     }
     let stranded = site.sql("SELECT now()").await.remove(0);
     site.relay.strand();
@@ -122,7 +122,7 @@ async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
     // The keeper cannot end the generation while a commit of that generation runs.
     let generations = "SELECT max(generation) FROM lockkeeper.session";
     let before = keeper.round_trips();
-    wait_until("several attempts", PATIENCE, async || keeper.round_trips() > before + 1).await;
+    wait_until("several attempts", LONG_TIMEOUT, async || keeper.round_trips() > before + 1).await;
     assert_eq!(site.sql(generations).await, ["0"]);
     drop(stall);
     drop(lock(&quiet(&site.url()).await, "a").await);
@@ -161,7 +161,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
             for round in 0..15 {
                 let guard = keeper
                     .multi_mutex(["a", "b", "c"])
-                    .max_wait(PATIENCE)
+                    .max_wait(LONG_TIMEOUT)
                     .lock()
                     .await
                     .unwrap();
@@ -171,7 +171,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
                 guard.unlock().await.unwrap();
                 let tried = keeper.mutex(["a", "b", "c"][round % 3]).try_lock().await;
                 assert!(
-                    tried.as_ref().err().is_none_or(lockkeeper::Error::is_contention),
+                    tried.as_ref().err().is_none_or(lockkeeper::Error::is_busy),
                     "{tried:?}"
                 );
                 drop(tried);
@@ -179,7 +179,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
                     keeper
                         .semaphore("s")
                         .permits(2)
-                        .max_wait(PATIENCE)
+                        .max_wait(LONG_TIMEOUT)
                         .acquire()
                         .await
                         .unwrap(),

@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{PATIENCE, beating, enqueue, is_busy, lock, mutex, next_heartbeat, quiet, site};
+use super::{LONG_TIMEOUT, beating, enqueue, is_busy, lock, mutex, next_heartbeat, quiet, site};
 use crate::fixture::{hourly, runs, spawn};
 
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
@@ -68,9 +68,9 @@ async fn a_writers_token_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
     let (keeper, other) = (quiet(&url).await, quiet(&url).await);
     let (reader, lock) = (other.rwlock("a").read().await.unwrap(), keeper.rwlock("a"));
-    let writer = spawn(async move { lock.max_wait(PATIENCE).write().await });
+    let writer = spawn(async move { lock.max_wait(LONG_TIMEOUT).write().await });
     let is_queued = async || other.inspect("a").await.unwrap().waiting.len() == 1;
-    wait_until("the writer", PATIENCE, is_queued).await;
+    wait_until("the writer", LONG_TIMEOUT, is_queued).await;
     // This flush covers the writer's entry, which may have been visible before its own.
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     reader.unlock().await.unwrap();
@@ -116,7 +116,7 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
     // Its keeper must not end the session itself.
     relay.hold();
     let session_end = Instant::now() + Duration::from_secs(4);
-    timeout(PATIENCE, short.lost()).await.unwrap();
+    timeout(LONG_TIMEOUT, short.lost()).await.unwrap();
     sleep_until(session_end).await;
     drop(released);
     server.restart().await;
@@ -183,7 +183,7 @@ async fn an_undone_move_does_not_block_the_name() {
     let copy = "INSERT INTO lockkeeper.standby
         SELECT e.* FROM lockkeeper.entry e JOIN lockkeeper.session s ON s.id = e.session
         WHERE name = 'a' AND timeout = '30s' RETURNING id";
-    wait_until("the waiter", PATIENCE, async || !site.sql(copy).await.is_empty()).await;
+    wait_until("the waiter", LONG_TIMEOUT, async || !site.sql(copy).await.is_empty()).await;
     held.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
     site.sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")

@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::{wait_until, with_parameters};
 use tokio::time::timeout;
 
-use super::{PATIENCE, beating, is_busy, lock, next_heartbeat, quiet, site};
+use super::{LONG_TIMEOUT, beating, is_busy, lock, next_heartbeat, quiet, site};
 use crate::fixture::{Site, hourly, runs, soon, succeeding};
 
 /// Lets the time run out for the holder of "a".
@@ -137,8 +137,8 @@ async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
         let (client, removal) = (site.postgres().client().await, site.localized(truncate));
         // The statement may lose a deadlock with the holder's poll.
         let remove = async || client.try_sql(if is_dropped { &drop_schema } else { &removal }).await;
-        wait_until("the removal", PATIENCE, remove).await;
-        timeout(PATIENCE, guard.lost()).await.unwrap();
+        wait_until("the removal", LONG_TIMEOUT, remove).await;
+        timeout(LONG_TIMEOUT, guard.lost()).await.unwrap();
         assert!(lock(&keeper, "a").await.token() > guard.token());
         assert!(matches!(guard.unlock().await, Err(Error::Lost(_))));
     }

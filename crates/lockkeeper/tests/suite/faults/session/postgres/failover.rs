@@ -6,7 +6,7 @@ use lockkeeper::{HoldState, Lease, Refusal};
 use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
 
 use super::fence::{STALE, fenced};
-use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect};
+use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect};
 use crate::fixture::{soon, spawn};
 
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'lockkeeper%'";
@@ -23,7 +23,7 @@ async fn cancel_wait(primary: &PostgresServer) {
         primary.client().await,
         format!("SELECT pg_cancel_backend(pid) {WAITING}"),
     );
-    wait_until("a commit", PATIENCE, async || !client.sql(&cancel).await.is_empty()).await;
+    wait_until("a commit", LONG_TIMEOUT, async || !client.sql(&cancel).await.is_empty()).await;
 }
 
 #[test(stores, multi_thread)]
@@ -41,7 +41,7 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
 
     assert!(is_busy(&quiet(&url).await, "a").await, "two holders");
     let token = guard.token();
-    wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
+    wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
     guard.unlock().await.unwrap();
     assert!(waiter.await.unwrap().unwrap().token() > token);
 }
@@ -112,7 +112,7 @@ async fn a_deposed_primary_expires_no_session() {
         WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
     primary.sql(run_out).await;
 
-    let attempts = wait_until("the end of the test", PATIENCE, async || {
+    let attempts = wait_until("the end of the test", LONG_TIMEOUT, async || {
         reaper.mutex("a").try_lock().await.is_ok()
     });
     // The first cancelled commit makes the mark visible. That is no reason to delete anything either.
@@ -128,7 +128,7 @@ async fn a_deposed_primary_expires_no_session() {
     }
     let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
     assert_eq!(primary.sql(holders).await, [guard.token().to_string()]);
-    wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
+    wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
 }
 
 /// Such a backend outlives its connection, so each retry could use up another of `max_connections`.
@@ -140,7 +140,7 @@ async fn retries_leave_few_backends_waiting_for_the_standby() {
     let before = keeper.round_trips();
     let locking = lock(&keeper, "a");
     let outage = async {
-        wait_until("several retries", PATIENCE, async || keeper.round_trips() > before + 4).await;
+        wait_until("several retries", LONG_TIMEOUT, async || keeper.round_trips() > before + 4).await;
         assert_eq!(client.sql(&format!("SELECT count(*) {WAITING}")).await, ["1"]);
         standby.upstream().release();
     };

@@ -23,7 +23,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Refusal};
 use lockkeeper_testkit::{SqlClient, wait_until, with_parameters};
 
-use super::{PATIENCE, enqueue};
+use super::{LONG_TIMEOUT, enqueue};
 use crate::fixture::{HOUR, SessionStore, Site};
 
 async fn site() -> Site {
@@ -31,7 +31,7 @@ async fn site() -> Site {
 }
 
 async fn try_connect(url: &str) -> Result<Keeper, Error> {
-    Keeper::connect(&with_parameters(url, "connect-limit=20s")).await
+    Keeper::connect(&with_parameters(url, "connect-timeout=20s")).await
 }
 
 /// A keeper that has locked once, so that the schema and its session exist.
@@ -61,7 +61,7 @@ async fn beating(url: &str, name: &str, seconds: u64) -> MutexGuard {
 
 /// A mutex whose lease and session outlast any test.
 fn mutex(keeper: &Keeper, name: &str) -> Mutex {
-    keeper.mutex(name).lease(Lease::renewed(HOUR)).max_wait(PATIENCE)
+    keeper.mutex(name).lease(Lease::renewed(HOUR)).max_wait(LONG_TIMEOUT)
 }
 
 async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
@@ -70,7 +70,7 @@ async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
 
 /// Tries the lock until the server answers, because the first attempt may use a connection that has broken.
 async fn is_busy(keeper: &Keeper, name: &str) -> bool {
-    wait_until("an answer", PATIENCE, async || {
+    wait_until("an answer", LONG_TIMEOUT, async || {
         match mutex(keeper, name).try_lock().await {
             Ok(guard) => guard.unlock().await.map(|_| false),
             Err(Error::Busy { .. }) => Ok(true),
@@ -82,7 +82,7 @@ async fn is_busy(keeper: &Keeper, name: &str) -> bool {
 
 async fn next_heartbeat(guard: &MutexGuard) {
     let mut least = guard.remaining();
-    wait_until("a heartbeat", PATIENCE, async || {
+    wait_until("a heartbeat", LONG_TIMEOUT, async || {
         least = least.min(guard.remaining());
         guard.remaining() > least + Duration::from_millis(100)
     })

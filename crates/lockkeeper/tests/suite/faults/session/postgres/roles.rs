@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use lockkeeper::{Error, Keeper, MutexGuard};
 use lockkeeper_testkit::{PostgresBuilder, PostgresServer, SqlClient, wait_until};
 
-use super::{PATIENCE, mutex, try_connect};
+use super::{LONG_TIMEOUT, mutex, try_connect};
 
 pub(super) const SUPERUSER: &str = "postgres";
 /// Owns the database.
@@ -64,7 +64,7 @@ impl Database {
     pub(super) async fn has_no_clients(&self) {
         let others = "SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
         let have_ended = async || self.admin.sql(others).await.is_empty();
-        wait_until("the end of all connections", PATIENCE, have_ended).await;
+        wait_until("the end of all connections", LONG_TIMEOUT, have_ended).await;
     }
 }
 

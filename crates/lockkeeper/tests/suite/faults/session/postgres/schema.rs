@@ -5,7 +5,7 @@ use lockkeeper::postgres::schema;
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{wait_until, with_parameters};
 
-use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_start};
+use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, quiet, site, try_start};
 use crate::fixture::{hourly, runs, spawn};
 
 #[test(stores, multi_thread)]
@@ -17,7 +17,7 @@ async fn keepers_that_start_at_once_all_succeed() {
     installer.sql(&format!("BEGIN; {}", schema(&site.root).unwrap())).await;
     let start = async |_| {
         let is_only_slow = |error: &Error| error.is_unreachable() || error.to_string().contains("lock timeout");
-        wait_until("a start", PATIENCE, async || match try_start(&url).await {
+        wait_until("a start", LONG_TIMEOUT, async || match try_start(&url).await {
             Err(error) if is_only_slow(&error) => Err(error),
             result => Ok(result.unwrap()),
         })
@@ -201,7 +201,7 @@ async fn no_step_scans_a_whole_table() {
             .map(str::to_owned)
             .ok_or(())
     };
-    assert_eq!(wait_until("the counts", PATIENCE, reported).await, "0");
+    assert_eq!(wait_until("the counts", LONG_TIMEOUT, reported).await, "0");
 }
 
 #[test(wire, multi_thread)]

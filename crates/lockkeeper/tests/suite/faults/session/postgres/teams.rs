@@ -5,11 +5,11 @@ use lockkeeper::{HoldState, Keeper, Severity};
 use lockkeeper_testkit::{Pgpool, Replication, wait_until, with_parameters};
 
 use super::roles::{Database, HELD, OWNER, SUPERUSER, TENANT, look, url_for};
-use super::{HOUR, PATIENCE, is_busy, lock, quiet};
+use super::{HOUR, LONG_TIMEOUT, is_busy, lock, quiet};
 
 /// The doctor's warning that another role can change the code that this login runs.
 async fn warning(url: &str) -> Option<String> {
-    let url = with_parameters(url, "connect-limit=20s");
+    let url = with_parameters(url, "connect-timeout=20s");
     let findings = Keeper::builder()
         .diagnose(&url, None)
         .await
@@ -51,7 +51,7 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
         database.admin.sql(&format!("{disconnect} = '{OWNER}'")).await;
         let second = database.lock_as(OWNER, "b").await.expect(&grant);
         second.unlock().await.unwrap();
-        wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
+        wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
         assert!(is_busy(&database.keeper(OWNER).await, "a").await, "two holders");
         assert_eq!((guard.state(), look(&keeper).await), (HoldState::Held, HELD));
         let found = warning(&database.url(OWNER)).await;

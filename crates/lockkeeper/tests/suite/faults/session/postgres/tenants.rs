@@ -8,7 +8,7 @@ use lockkeeper_testkit::{PostgresServer, wait_until, with_parameters};
 use tokio::time::sleep;
 
 use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look, look_at, url_for};
-use super::{PATIENCE, assert_refused, enqueue, lock, quiet, try_start};
+use super::{LONG_TIMEOUT, assert_refused, enqueue, lock, quiet, try_start};
 use crate::fixture::{hourly, runs, soon};
 
 /// The log keeps the alarm after a rollback, and in a read-only transaction. The planner calls an immutable function
@@ -291,7 +291,7 @@ async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
     let database = Database::on(PostgresServer::builder().setting("log_statement", "all")).await;
     let (holder, other) = (database.keeper(OWNER).await, database.keeper(OWNER).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    wait_until("a listener", PATIENCE, async || {
+    wait_until("a listener", LONG_TIMEOUT, async || {
         database.server.log().contains("LISTEN ")
     })
     .await;

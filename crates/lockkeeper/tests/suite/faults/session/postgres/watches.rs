@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
 
-use super::{PATIENCE, enqueue, lock, mutex, next_heartbeat, quiet, site};
+use super::{LONG_TIMEOUT, enqueue, lock, mutex, next_heartbeat, quiet, site};
 use crate::fixture::{soon, spawn};
 
 #[test(stores, multi_thread)]
@@ -88,7 +88,7 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     next_heartbeat(&keeper.mutex("beating").lock().await.unwrap()).await;
     // A connection that a slow server has made the keeper replace takes a moment to end.
     let connections = async || site.sql(&site.backends("pid", "true")).await.len();
-    wait_until("four connections", PATIENCE / 2, async || connections().await <= 4).await;
+    wait_until("four connections", LONG_TIMEOUT / 2, async || connections().await <= 4).await;
     assert!(!waiters.iter().any(tokio::task::JoinHandle::is_finished));
 
     drop(wanted);

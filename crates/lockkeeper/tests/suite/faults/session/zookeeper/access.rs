@@ -107,7 +107,7 @@ async fn tls_checks_both_certificates() {
         .client_certificates()
         .start()
         .await;
-    let url = |ca: &Authority| format!("{}?connect-limit=20s&tls-ca={}", ensemble.url(), ca.file().display());
+    let url = |ca: &Authority| format!("{}?connect-timeout=20s&tls-ca={}", ensemble.url(), ca.file().display());
     let identity = format!(
         "&tls-cert={}&tls-key={}",
         client.certificate().display(),

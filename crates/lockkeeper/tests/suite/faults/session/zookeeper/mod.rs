@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use zookeeper_client::Client;
 
-use crate::fixture::{PATIENCE, Site};
+use crate::fixture::{LONG_TIMEOUT, Site};
 
 /// A site on a server that deletes empty containers at once, and a plain client for looking at it.
 async fn eager_site() -> (Site, Client) {
@@ -33,5 +33,5 @@ async fn connect(url: &str) -> Keeper {
 
 fn spawn_waiter(keeper: &Keeper, name: &str) -> JoinHandle<MutexGuard> {
     let mutex = keeper.mutex(name);
-    tokio::spawn(async move { timeout(PATIENCE, mutex.lock()).await.unwrap().unwrap() })
+    tokio::spawn(async move { timeout(LONG_TIMEOUT, mutex.lock()).await.unwrap().unwrap() })
 }

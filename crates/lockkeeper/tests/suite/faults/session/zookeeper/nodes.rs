@@ -5,16 +5,16 @@ use lockkeeper_testkit::{Store, wait_until};
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{connect, eager_site, spawn_waiter};
-use crate::fixture::{PATIENCE, Site};
+use crate::fixture::{LONG_TIMEOUT, Site};
 
 async fn wait_for_no_nodes(site: &Site, client: &Client) {
     let is_empty = async || client.list_children(&site.root).await.unwrap().is_empty();
-    wait_until("the root is empty", PATIENCE, is_empty).await;
+    wait_until("the root is empty", LONG_TIMEOUT, is_empty).await;
 }
 
 async fn wait_for_watches(site: &Site, count: usize) {
     let agrees = async || site.ensemble().ask(0, "wchp").await.matches(&site.root).count() == count;
-    wait_until("the server has the expected watches", PATIENCE, agrees).await;
+    wait_until("the server has the expected watches", LONG_TIMEOUT, agrees).await;
 }
 
 #[test(stores)]

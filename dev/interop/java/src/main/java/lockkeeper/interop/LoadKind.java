@@ -19,7 +19,7 @@ import org.redisson.client.RedisTimeoutException;
  */
 final class LoadKind implements Objects.Kind {
     /** A wait this long must succeed, because holds last only milliseconds. */
-    private static final Duration PATIENCE = Duration.ofSeconds(30);
+    private static final Duration LONG_TIMEOUT = Duration.ofSeconds(30);
 
     private final RedissonClient client;
     private final Locks locks;
@@ -54,7 +54,7 @@ final class LoadKind implements Objects.Kind {
     private int round(History history, Contended contended, Section section, Random random)
             throws IOException, InterruptedException {
         boolean patient = !contended.mayGiveUp() || random.nextInt(4) > 0;
-        Duration wait = patient ? PATIENCE : Duration.ofMillis(random.nextInt(20));
+        Duration wait = patient ? LONG_TIMEOUT : Duration.ofMillis(random.nextInt(20));
         History.Attempt attempt = history.called(contended.names(), contended.shared());
         Contended.Hold hold;
         try {

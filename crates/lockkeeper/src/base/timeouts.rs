@@ -1,6 +1,6 @@
-//! The policy of time limits, which the [guide](crate::guide::choosing#time-limits) states for users.
+//! The policy of time limits, which the [guide](crate::guide::choosing#timeouts) states for users.
 //!
-//! - [`Patience`] says how long a call goes on.
+//! - [`RetryDeadline`] says how long a call goes on.
 //! - [`ReplyPace`] says how long each of its requests waits.
 //! - [`Backoff`] says how long it pauses between them.
 //!
@@ -12,8 +12,8 @@ use std::time::Duration;
 use super::clock::Moment;
 use super::lease::whole_milliseconds;
 
-/// The default of `response-limit`, and its maximum.
-pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_secs(2);
+/// The default of `response-timeout`, and its maximum.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default of `unreachable_after`.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
@@ -34,27 +34,27 @@ const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
 /// The longest limit of a request. An outage looks like a slow server, and longer limits would delay the recovery.
-pub(crate) const MAX_REQUEST_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A call gives up after a silence of five response limits by default, so its second request may use all the rest.
 const GROWTH: u32 = 4;
 
 /// A server that answers within a tenth of the lease must cost no hold. This leaves some room above that.
-const LIMITS_PER_LEASE: u32 = 8;
+const TIMEOUTS_PER_LEASE: u32 = 8;
 
 /// How many round trips it may take to connect and to log in.
 const ROUND_TRIPS_PER_CONNECT: u32 = 4;
 
 /// How long a call goes on: until its `deadline`, or until the server has answered nothing for `silence`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct RetryDeadline {
     /// The start of the silence.
     pub(crate) since: Moment,
     pub(crate) silence: Duration,
     pub(crate) deadline: Moment,
 }
 
-impl Patience {
+impl RetryDeadline {
     /// Lasts for as long as the server answers others.
     pub(crate) const fn for_silence(silence: Duration, since: Moment) -> Self {
         Self {
@@ -108,34 +108,34 @@ impl ReplyPace {
     }
 
     /// The limit for the next request. It is at least the `configured` one.
-    pub(crate) fn limit(&self, configured: Duration, lease: Duration) -> Duration {
-        limit_after(Duration::from_millis(self.0.load(Ordering::Relaxed)), configured, lease)
+    pub(crate) fn timeout(&self, configured: Duration, lease: Duration) -> Duration {
+        timeout_after(Duration::from_millis(self.0.load(Ordering::Relaxed)), configured, lease)
     }
 
     /// Like [`limit`](Self::limit), for an attempt to connect.
-    pub(crate) fn connect_limit(&self, configured: Duration, lease: Duration) -> Duration {
-        self.limit(configured, lease.saturating_mul(ROUND_TRIPS_PER_CONNECT))
+    pub(crate) fn connect_timeout(&self, configured: Duration, lease: Duration) -> Duration {
+        self.timeout(configured, lease.saturating_mul(ROUND_TRIPS_PER_CONNECT))
     }
 
     /// Like [`limit`](Self::limit), where giving up costs the connection. It starts twice as high.
     #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
-    pub(crate) fn silence_limit(&self, configured: Duration, lease: Duration) -> Duration {
-        self.limit(limit_after(configured / 2, configured, lease), lease)
+    pub(crate) fn silence_timeout(&self, configured: Duration, lease: Duration) -> Duration {
+        self.timeout(timeout_after(configured / 2, configured, lease), lease)
     }
 }
 
 /// The limit for a request after one that has `waited` this long.
-pub(crate) fn limit_after(waited: Duration, configured: Duration, lease: Duration) -> Duration {
+pub(crate) fn timeout_after(waited: Duration, configured: Duration, lease: Duration) -> Duration {
     waited
         .saturating_mul(GROWTH)
-        .min(MAX_REQUEST_LIMIT)
-        .min(lease / LIMITS_PER_LEASE)
+        .min(MAX_REQUEST_TIMEOUT)
+        .min(lease / TIMEOUTS_PER_LEASE)
         .max(configured)
 }
 
 /// How long a connection may be silent before another is tried beside it, if a reply is needed within `limit`.
-pub(crate) fn hedge_delay(limit: Duration) -> Duration {
-    (limit / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER)
+pub(crate) fn hedge_delay(timeout: Duration) -> Duration {
+    (timeout / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER)
 }
 
 /// Exponential backoff with a cap. Jitter keeps clients from retrying at the same moment.
