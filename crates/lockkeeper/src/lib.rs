@@ -65,19 +65,20 @@
 //!   [`MutexGuard::lost`] and [`Mutex::run`], which cancels the work.
 //! - **Each exclusive guard has a [fencing token](Token)** that rises with every grant.
 //! - **You can drop any future or guard at any time.** At worst, the lock stays until its lease expires.
-//! - **A call returns within its [time limit](Mutex::max_wait)**, even if the server is frozen or down.
+//! - **A call returns within its [wait timeout](Mutex::max_wait)**, even if the server is frozen or down.
 //! - **Errors are specific.** Busy, unreachable, refused and lost are different [errors](Error), and each says whether
 //!   the call may have taken effect.
 //!
 //! # What it does not promise
 //!
 //! - **Safety from a holder that is paused past its deadline**, or whose write is delayed on the network. Only a
-//!   resource that [checks the fencing token](guide::fencing) is safe from that.
+//!   resource that [checks the fencing token](guide::fencing) can reject such a late write.
 //! - **Safety across a failover or data loss on Redis.** A lock can be granted twice after a restart without
 //!   persistence, an eviction, a flush, or a failover to a replica that lacks the key. The first holder finds out at
 //!   its next renewal. The risk depends on the [deployment](guide::failover).
 //! - **Arrival order between processes**, except with the [fair mutex](Keeper::fair_mutex). Within a process, waiters
-//!   get a mutex in arrival order. A call that does not wait, such as [`Semaphore::try_acquire`], can overtake them.
+//!   get a mutex in arrival order. A call that does not wait, such as [`Semaphore::try_acquire`], can overtake the
+//!   waiters.
 //!
 //! # Cargo features
 //!
@@ -86,12 +87,14 @@
 //! - `kubernetes` enables elections on Kubernetes. In a pod it also needs `tls` or `tls-ring`.
 //! - `doctor` adds `KeeperBuilder::diagnose`, which checks a deployment as `lockkeeper doctor` does.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
-//! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See [security](guide::security).
-//!   `tls-ring` and `tls-no-provider` do the same with [another provider](guide::security#the-cryptography-provider).
+//! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See
+//!   [security](guide::security). `tls-ring` and `tls-no-provider` do the same with
+//!   [another provider](guide::security#the-cryptography-provider).
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.
 
-// Shared modules have items that only Redis or the doctor uses. The builds with both features check them.
+// Some items in the shared modules are used only by the Redis back end or by the doctor. A build without those features
+// would report them as unused. The builds that have both features still check them.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 #![cfg_attr(all(feature = "redis", not(feature = "doctor")), allow(dead_code))]
 

@@ -1,7 +1,14 @@
-//! The implementations of [`Engine`](crate::engine::Engine).
+//! The back ends: the implementations of [`Engine`](crate::engine::Engine) for each store.
 //!
-//! Redis, the quorum and the embedded engine run the `recipes`. etcd, ZooKeeper and PostgreSQL share one implementation
-//! of the objects, in `session`. `kubernetes` stands alone, and has only elections.
+//! - `recipes` defines how each object is stored on Redis, once as Lua scripts and once as a model in Rust.
+//! - `redis` runs those scripts on one server, behind Sentinel or on a cluster.
+//! - `quorum` runs them on several independent masters, of which a majority decides.
+//! - `embedded` runs the Rust model in this process.
+//! - `session` implements the objects once for etcd, ZooKeeper and PostgreSQL.
+//! - `kubernetes` implements only elections, on Lease objects.
+//!
+//! This file also has helpers that move a request to the keeper's runtime. Requests need tokio's timers and I/O, and a
+//! caller may use another executor.
 
 pub(crate) mod embedded;
 #[cfg(feature = "kubernetes")]
@@ -23,7 +30,9 @@ use tokio::runtime::Handle;
 use crate::base::task::run_on;
 use crate::engine::{Answer, Cause, StepError, StepFuture};
 
-/// Like [`run_on`], for a request on the keeper's runtime. If that shuts down first, the request may have run.
+/// Runs a request on the keeper's runtime, as [`run_on`] does.
+///
+/// If that runtime shuts down first, the error says that the request may have run.
 fn request_on<T: Send + 'static>(
     keeper: &Handle,
     work: impl Future<Output = Result<T, StepError>> + Send + 'static,
@@ -40,6 +49,7 @@ async fn on_any_runtime(keeper: &Handle, work: StepFuture<'static>) -> Result<An
     }
 }
 
+/// The error for a request whose task ended because the keeper's runtime shut down.
 fn keeper_ended() -> StepError {
     StepError::possible(Cause::Unreachable("the keeper's runtime has shut down".to_owned()))
 }

@@ -1,4 +1,8 @@
-//! The clock on which deadlines are measured.
+//! The clock on which deadlines are measured, and [`Moment`], a reading of it.
+//!
+//! The library calls it the *deadline clock*. `std::time::Instant` is not good enough for this, because it stops on
+//! some systems while the machine is suspended. The lease on the server keeps running meanwhile, so a holder would wake
+//! up and still trust an expired lock.
 
 use std::any::Any;
 use std::fmt;
@@ -80,7 +84,7 @@ impl AtomicMoment {
         self.0.store(moment.as_nanos(), Ordering::Release);
     }
 
-    /// Keeps the later of the two.
+    /// Sets the value to `moment`, unless it is later already.
     pub(crate) fn raise(&self, moment: Moment) {
         self.0.fetch_max(moment.as_nanos(), Ordering::AcqRel);
     }

@@ -1,4 +1,4 @@
-//! The kinds of objects.
+//! The kinds of objects, as inspections and errors name them. `engine/object.rs` describes how each kind behaves.
 
 use std::fmt;
 

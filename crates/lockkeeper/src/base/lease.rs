@@ -1,4 +1,10 @@
-//! Leases, and the time limits derived from them.
+//! Leases, and the durations that follow from them.
+//!
+//! The user chooses a [`Lease`]. Validating it gives [`Terms`], which say how long the holder may rely on a grant. That
+//! is less than the whole lease, because two parts are reserved at its end:
+//!
+//! - The *drift allowance* covers a server whose clock runs faster than the holder's.
+//! - The *margin* gives the holder's work time to stop after it is cancelled at the deadline.
 
 use std::time::Duration;
 
@@ -10,7 +16,7 @@ const MIN_LEASE: Duration = Duration::from_millis(10);
 /// The longest lease accepted. It bounds how long a crashed holder can block a name.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The default lease. Calls that hold nothing take their time limits from it.
+/// The default lease. Calls that hold nothing derive their timeouts from it.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 
 /// How long a hold lives on the server unless it is renewed.
@@ -71,7 +77,7 @@ impl Lease {
         self.renewed
     }
 
-    /// Validates the lease and computes its time limits.
+    /// Validates the lease, and computes how much of it is reserved. `margin` is the user's margin, if one was set.
     pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, Error> {
         if self.duration < MIN_LEASE {
             let detail = format!("{:?} is too short, the minimum is {MIN_LEASE:?}", self.duration);
@@ -105,7 +111,7 @@ impl Default for Lease {
     }
 }
 
-/// A validated lease.
+/// A validated lease, with the time that is reserved at its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub(crate) lease: Lease,
@@ -118,12 +124,12 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// How long the hold is valid, counted from when the request was sent.
+    /// How long the holder may rely on a grant or renewal, counted from when its request was sent.
     pub(crate) fn trusted(&self) -> Duration {
         self.lease.duration.saturating_sub(self.reserved)
     }
 
-    /// The time reserved at the end of the lease for cancelled work to stop.
+    /// The margin in use: the user's, or else the default.
     pub(crate) fn effective_margin(&self) -> Duration {
         self.reserved.saturating_sub(drift(self.lease.duration))
     }
@@ -144,6 +150,7 @@ fn default_margin(lease: Duration) -> Duration {
     (lease / 10).clamp(Duration::from_millis(20), Duration::from_secs(1))
 }
 
+/// Converts a duration to milliseconds, rounding up.
 pub(crate) fn whole_milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
@@ -155,7 +162,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn edges_are_refused_with_their_reason() {
+    fn edges_are_rejected_with_their_reason() {
         let terms = |duration| Lease::fixed(duration).terms(None);
         assert_invalid(terms(Duration::ZERO), "lease: 0ns is too short");
         assert_invalid(terms(Duration::from_micros(400)), "lease: 400µs is too short");

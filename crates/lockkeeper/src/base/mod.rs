@@ -1,4 +1,4 @@
-//! The lowest layer: names, owner ids, leases, time and tokens. It is independent of servers and locks.
+//! The lowest layer: names, owner ids, leases, time and tokens. It sends no requests.
 
 pub(crate) mod clock;
 pub(crate) mod kind;

@@ -1,4 +1,10 @@
-//! Object names, and the keys and channels derived from them.
+//! Validates the names of objects, and derives keys and channels from them.
+//!
+//! On Redis, a lock's name is its key. An object may also need *helper keys*, such as the queue of its waiters. Their
+//! names contain the object's name, as in `redisson_lock_queue:{order:1}`. The rules in this file ensure two things:
+//!
+//! - In a cluster, all keys of an object are in one slot, because a script can use only one slot.
+//! - No object's key is a helper key of another object.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +16,7 @@ pub(crate) const MAX_NAME_BYTES: usize = 512;
 
 const MAX_PREFIX_BYTES: usize = 128;
 
-/// The starts of Redisson's helper keys.
+/// The prefixes of Redisson's helper keys.
 const REDISSON_HELPERS: [&str; 4] = [
     "redisson_lock_queue:",
     "redisson_lock_timeout:",
@@ -21,7 +27,9 @@ const REDISSON_HELPERS: [&str; 4] = [
 /// Follows the name of a job to form the name of its mark, on the stores with sessions.
 pub(crate) const MARK_SUFFIX: &str = ":lockkeeper_mark";
 
-/// Another spelling is another lock, so a client that kept the old one would not be excluded.
+/// The advice in the error for an invalid name.
+///
+/// A changed name is a different lock. If one client kept the old name, it and the others could hold at the same time.
 const RENAME: &str = "stop every client that uses it, and then change it in all of them";
 
 /// What a keeper puts before each name on the server. It is empty by default.
@@ -29,10 +37,10 @@ const RENAME: &str = "stop every client that uses it, and then change it in all 
 pub(crate) struct Prefix(String);
 
 impl Prefix {
-    /// Accepts `word:` and `{word}:`.
+    /// Validates a prefix. It must be empty, or have the form `word:` or `{word}:`.
     ///
-    /// So no prefix is the start of another, and each matches only itself in a pattern. An ACL rule or a listing for
-    /// one prefix therefore reaches no key of another.
+    /// With this form, no prefix is the start of another, and none contains a wildcard. An ACL rule or a listing for
+    /// one prefix therefore matches no key of another.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         Error::check_length(InvalidInput::Prefix, text, MAX_PREFIX_BYTES)?;
         let tag = text.strip_prefix('{').and_then(|rest| rest.strip_suffix("}:"));
@@ -53,7 +61,8 @@ impl Prefix {
 
     /// Validates a name, and puts it under this prefix.
     ///
-    /// The braces of each part are valid by themselves, so the first hash tag of the whole is valid too.
+    /// The braces of the prefix and of the name are checked separately. That is enough, because the first hash tag of
+    /// the whole key lies within one of the two.
     pub(crate) fn name(&self, text: &str) -> Result<Name, Error> {
         check_name(text)?;
         let name = Name::from_parts(&self.0, text);
@@ -78,9 +87,11 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// A name without a prefix, which may be reserved. A user's name comes from [`Prefix::name`].
+    /// Creates a name without a prefix, for internal use. It also accepts reserved names.
+    ///
+    /// A user's name must go through [`Prefix::name`] instead.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
-        // The longest name of a job must have a mark too.
+        // The suffix of a mark does not count towards the length, so that a job with the longest name can have a mark.
         check_name(text.strip_suffix(MARK_SUFFIX).unwrap_or(text))?;
         Ok(Self {
             stored: text.into(),
@@ -135,6 +146,7 @@ impl Name {
     }
 }
 
+/// Checks the length and the braces of a name.
 fn check_name(text: &str) -> Result<(), Error> {
     if text.is_empty() {
         return Err(Error::invalid(InvalidInput::Name, "it is empty"));
@@ -241,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_would_split_are_refused() {
+    fn names_that_would_split_are_rejected() {
         for bad in ["a{b", "a}b", "}x", "{}", "{}a{b}", "x{"] {
             assert_invalid(Name::new(bad), "name: its braces");
         }
@@ -264,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_prefixes_are_refused() {
+    fn invalid_prefixes_are_rejected() {
         let covering = ["shop", "shop-", "a:b:", "{a:b}:", "{a}:b:", "a{b}:", "{shop}", ":"];
         let patterns = ["a*:", "a?:", "[ab]:", "a\\:"];
         let malformed = ["{shop:", "shop}:", "{}:", "a b:", "a\n:", "a\0:", "a\":"];
@@ -307,7 +319,7 @@ mod tests {
 
     /// Another spelling is another key, which would not exclude a client that keeps the first.
     #[test]
-    fn a_refused_name_must_change_in_every_client() {
+    fn a_rejected_name_must_change_in_every_client() {
         for text in ["{job}", "{a}:timeout", "lockkeeper_jobs:a", "a{b"] {
             let error = Prefix::default().name(text).unwrap_err().to_string();
             assert!(error.contains("stop every client that uses it"), "{error}");

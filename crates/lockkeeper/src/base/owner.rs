@@ -1,4 +1,13 @@
-//! Owner ids: their format, and how they are generated.
+//! Owner ids: their formats, and how they are generated.
+//!
+//! The server stores the owner id with a lock, and only a request with the same id can renew or release it. The formats
+//! are compatible with Redisson's:
+//!
+//! - A lock's id is `uuid:number`. The UUID belongs to the keeper, and the number is new for each acquisition.
+//! - A writer of a read-write lock appends `:write` to that.
+//! - A semaphore's permit has an id of 32 hexadecimal digits. A hold of several permits concatenates their ids.
+//!
+//! Each id also contains the keeper's [`ProcessId`], with which an inspection finds the description of the holder.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -42,7 +51,9 @@ impl Owner {
         self.0.split(':').next().unwrap_or_default()
     }
 
-    /// The id of a fair waiter that accepts a hand-off with this TTL. Redisson's queue has no other room for it.
+    /// Appends `ttl_ms` to the id, for a waiter of a fair mutex that accepts a remote hand-off with this TTL.
+    ///
+    /// The queue has Redisson's format, which stores only owner ids. So the TTL has to be a part of the id.
     pub(crate) fn accepting_handoff(&self, ttl_ms: u64) -> Self {
         Self(format!("{}:{ttl_ms}", self.0).into())
     }
@@ -74,7 +85,7 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
     is_hex && !rest.is_empty() && parts.map(str::len).eq([8, 4, 4, 4, 12])
 }
 
-/// The keeper that created an owner id, or one or more permit ids. `None` for the ids of other libraries.
+/// Extracts the id of the keeper from an owner id, or from one or more permit ids. `None` for those of other libraries.
 pub(crate) fn process_of(text: &str) -> Option<ProcessId> {
     let mut parts = text.split(':');
     let id = match (parts.next()?, parts.next()) {
@@ -110,7 +121,8 @@ impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The hash must be the same in every process and version, so that operators can match logs with listings.
         static HASH: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
-        // The server lists the permits of one hold separately, so the first stands for all.
+        // The server lists each permit of a hold separately. Hashing only the first makes the hash match one of those
+        // entries.
         let permit = self.permits().next().filter(|_| !self.0.contains(':'));
         write!(f, "{:08x}", HASH.checksum(permit.unwrap_or(&self.0).as_bytes()))
     }
@@ -125,7 +137,9 @@ impl fmt::Debug for Owner {
 /// The length of a permit id: 16 bytes in hexadecimal.
 pub(crate) const PERMIT_DIGITS: usize = 32;
 
-/// Separates the random half of a permit id from the process id. Redisson's permit ids are entirely random.
+/// Stands between the random half of a permit id and the process id, and marks the permit as Lockkeeper's.
+///
+/// Redisson's permit ids are entirely random.
 const PERMIT_MARK: &str = "6c6b";
 
 /// Generates a keeper's owner ids. A forked child gets a new UUID, so it never shares an id with its parent.
@@ -133,9 +147,10 @@ pub(crate) struct OwnerSource {
     identity: Mutex<ProcessIdentity>,
 }
 
+/// The part that all owner ids of a keeper share. It is replaced after a fork.
 struct ProcessIdentity {
     fork: forkguard::Guard,
-    /// Ends with `id`.
+    /// The UUID. Its last twelve digits are `id`.
     uuid: Arc<str>,
     id: ProcessId,
 }
@@ -157,6 +172,7 @@ impl OwnerSource {
         Arc::clone(&self.current().uuid)
     }
 
+    /// Returns the identity, after replacing it if this process is a forked child.
     fn current(&self) -> MutexGuard<'_, ProcessIdentity> {
         let mut identity = lock(&self.identity);
         if identity.fork.detected_fork() {

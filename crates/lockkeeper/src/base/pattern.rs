@@ -1,4 +1,6 @@
-//! Glob matching that agrees with Redis' `SCAN MATCH`.
+//! Glob patterns for listing names, with the same rules as Redis' `SCAN MATCH`.
+//!
+//! The other stores cannot match such patterns, so the client does it. A pattern thus means the same on every store.
 
 use crate::error::{Error, InvalidInput};
 
@@ -17,7 +19,7 @@ impl Pattern {
         if text.is_empty() {
             return Err(Error::invalid(InvalidInput::Name, "it is empty"));
         }
-        // Each byte of a name may be escaped.
+        // A pattern may be twice as long as a name, because each byte may need a backslash.
         Error::check_length(InvalidInput::Name, text, 2 * MAX_NAME_BYTES)?;
         Ok(Self {
             glob: text.to_owned(),
@@ -25,7 +27,7 @@ impl Pattern {
         })
     }
 
-    /// The pattern for the same names as they are stored. A prefix has no special characters to escape.
+    /// Prepends the keeper's prefix, so that the pattern matches the stored names. A prefix has no wildcards to escape.
     pub(crate) fn under(&self, prefix: &Prefix) -> Self {
         Self {
             glob: [prefix.as_str(), &self.glob].concat(),

@@ -1,4 +1,4 @@
-//! The results of a call that goes on when one of its servers fails.
+//! The results of a call that contacts every server of a deployment, and continues if one of them fails.
 
 use std::ops::Deref;
 

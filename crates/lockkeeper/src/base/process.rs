@@ -1,4 +1,7 @@
-//! The description of a holder's process, and the id that links it to owner ids.
+//! Describes the process that holds a lock, for inspections and error messages.
+//!
+//! [`Process`] is the description: host, pid and program. [`ProcessId`] is the part of each owner id under which that
+//! description is stored on the server.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -34,7 +37,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Describes a process by untrusted names.
+    /// Creates a description. The names may come from another client, so they are made safe for logs.
     pub(crate) fn new(host: &str, pid: u32, program: &str) -> Self {
         Self {
             host: label(host),
@@ -67,7 +70,9 @@ pub(crate) fn label(name: &str) -> String {
     name.chars().take(MAX_LABEL_CHARS).map(printable).collect()
 }
 
-/// Identifies one keeper. It is a part of each of the keeper's owner ids, but too small a part to be a secret.
+/// Identifies one keeper. Each of the keeper's owner ids contains it.
+///
+/// It is not secret, because it is too small a part of an owner id to release a lock with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ProcessId(pub(super) [u8; 6]);
 

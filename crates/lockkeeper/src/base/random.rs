@@ -1,6 +1,7 @@
-//! The library's sources of chance, apart from `fastrand`: random bytes, and the order of hash maps.
+//! The library's sources of randomness, apart from `fastrand`: random bytes, and the order of hash maps.
 //!
-//! The simulation can seed them for one thread, so that a run repeats exactly. Other builds have no way to do that.
+//! The simulation must replay a run exactly from its seed, so it can seed these sources for one thread. That code
+//! exists only with the feature `__simulation`. Other builds always use the operating system's randomness.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -48,7 +49,7 @@ pub(crate) mod seeded {
         on_one_thread: PhantomData<*const ()>,
     }
 
-    /// Makes all chance on this thread follow `seed`: `fastrand`, owner ids, hash maps and a server's start time.
+    /// Makes all randomness on this thread follow `seed`: `fastrand`, owner ids, hash maps and a server's start time.
     pub fn seed(seed: u64) -> Seeded {
         let previous = (IS_SEEDED.replace(true), fastrand::get_seed());
         fastrand::seed(seed);
@@ -69,7 +70,7 @@ pub(crate) mod seeded {
         IS_SEEDED.get()
     }
 
-    /// A time since 1970 that stands for the wall clock, if the thread is seeded.
+    /// A random Unix time that replaces the wall clock in a simulation. `None` if the thread is not seeded.
     pub(crate) fn start_time() -> Option<Duration> {
         is_seeded().then(|| Duration::from_millis(fastrand::u64(1_700_000_000_000..1_900_000_000_000)))
     }

@@ -1,6 +1,7 @@
-//! Spawns the engines' tasks.
+//! Helpers that spawn and join futures without adding much compiled code.
 //!
-//! Tokio compiles its task code once for each type of future, so every task is spawned as the same boxed type.
+//! Tokio's task code is compiled once for each type of future. These helpers box every future, so that all share one
+//! type.
 
 use std::pin::Pin;
 

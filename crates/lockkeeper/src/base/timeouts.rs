@@ -1,10 +1,15 @@
-//! The policy of time limits, which the [guide](crate::guide::choosing#timeouts) states for users.
+//! The rules and constants for timeouts and retries. The [guide](crate::guide::choosing#timeouts) states them for
+//! users.
 //!
-//! - [`RetryDeadline`] says how long a call goes on.
-//! - [`ReplyPace`] says how long each of its requests waits.
-//! - [`Backoff`] says how long it pauses between them.
+//! One call, such as `lock()`, may send several requests:
 //!
-//! Nothing here reads a clock or sends a request. `service/retry.rs` applies the policy.
+//! - [`RetryDeadline`] says when the call stops retrying.
+//! - [`ReplyPace`] gives the timeout of each request.
+//! - [`Backoff`] gives the pause between two requests.
+//!
+//! A *silence* is a time in which the server has replied to no request of the keeper.
+//!
+//! Nothing here reads a clock or sends a request. `service/retry.rs` applies the rules.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,10 +20,10 @@ use super::lease::whole_milliseconds;
 /// The default of `response-timeout`, and its maximum.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The default of `unreachable_after`.
+/// The default of `unreachable_after`: the silence after which a call without a wait timeout gives up.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// A shorter silence says nothing about a server.
+/// The shortest silence that counts as a problem of the server. A healthy server can be silent for less than this.
 pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 
 /// The shortest pause between two rounds of a background task whose requests keep failing.
@@ -30,32 +35,43 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest [`hedge_delay`]. Replies are often this late on a busy machine.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
-/// How long an operation is repeated. That is half of the time for which the server stores its result.
+/// The longest time for which an operation is retried. The server stores its result for twice as long.
 pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
-/// The longest limit of a request. An outage looks like a slow server, and longer limits would delay the recovery.
+/// The longest timeout of one request.
+///
+/// An outage looks like a slow server, so timeouts grow during it. Still longer ones would delay the recovery.
 pub(crate) const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A call gives up after a silence of five response limits by default, so its second request may use all the rest.
+/// The factor by which a request's timeout exceeds the time that the previous request waited.
+///
+/// By default the first request has 2 seconds, and a call gives up after 10. With this factor, the second request may
+/// use all of the remaining 8.
 const GROWTH: u32 = 4;
 
-/// A server that answers within a tenth of the lease must cost no hold. This leaves some room above that.
+/// A request's timeout grows to at most the lease divided by this number, so that several renewals fit into a lease.
+///
+/// A server that replies within a tenth of the lease must not cause the loss of a hold. An eighth leaves some room.
 const TIMEOUTS_PER_LEASE: u32 = 8;
 
 /// How many round trips it may take to connect and to log in.
 const ROUND_TRIPS_PER_CONNECT: u32 = 4;
 
-/// How long a call goes on: until its `deadline`, or until the server has answered nothing for `silence`.
+/// When a call stops retrying: at its `deadline`, or once the server has been silent for `silence`.
+///
+/// A reply to any other request of the keeper restarts the silence, because the server is then slow and not down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetryDeadline {
-    /// The start of the silence.
+    /// The start of the current silence. At first it is the start of the call.
     pub(crate) since: Moment,
+    /// The longest silence that the call tolerates.
     pub(crate) silence: Duration,
+    /// The fixed end of the call, or [`Moment::MAX`] if it has none.
     pub(crate) deadline: Moment,
 }
 
 impl RetryDeadline {
-    /// Lasts for as long as the server answers others.
+    /// A retry deadline without a fixed end. Only a silence of this length ends the call.
     pub(crate) const fn for_silence(silence: Duration, since: Moment) -> Self {
         Self {
             since,
@@ -64,31 +80,35 @@ impl RetryDeadline {
         }
     }
 
-    /// Ends at `deadline`, whatever the server does.
+    /// A retry deadline that ends at `deadline`, whether or not the server replies to other requests.
     pub(crate) fn until(deadline: Moment, now: Moment) -> Self {
         Self::for_silence(Duration::MAX, now).at_most(deadline)
     }
 
+    /// Moves the fixed end to `deadline`, if that is earlier.
     pub(crate) fn at_most(mut self, deadline: Moment) -> Self {
         self.deadline = self.deadline.min(deadline);
         self
     }
 
-    /// Starts the silence anew at an answer to any request of the keeper.
+    /// Restarts the silence at `answered`, when the server replied to some request of the keeper.
     pub(crate) fn note_answer(&mut self, answered: Moment) {
         self.since = self.since.max(answered);
     }
 
-    /// When the call gives up, unless the server answers before.
+    /// When the call gives up, unless a reply restarts the silence first.
     pub(crate) fn end(&self) -> Moment {
         self.since.plus(self.silence).min(self.deadline)
     }
 }
 
-/// How long the last request waited, in milliseconds, whether or not it was answered.
+/// Adapts the timeout of a request to how long the previous one waited.
 ///
-/// A client cannot tell a lost request from a slow one. A fixed limit that finds the first quickly would never let the
-/// second succeed. So a request gets four times as long as the one before it waited, up to an eighth of the lease.
+/// A client cannot tell a lost request from a slow one. A short fixed timeout would detect a lost request quickly, but
+/// no request to a slow server would ever succeed. So a request gets four times as long as the previous one waited, up
+/// to an eighth of the lease.
+///
+/// The value is that previous wait in milliseconds, whether it ended with a reply or with a timeout.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyPace(AtomicU64);
 
@@ -97,34 +117,38 @@ impl ReplyPace {
         Self(AtomicU64::new(0))
     }
 
+    /// Records how long a request has waited.
     pub(crate) fn note(&self, waited: Duration) {
         self.0.store(whole_milliseconds(waited), Ordering::Relaxed);
     }
 
-    /// Like [`note`](Self::note), for a request that may be quick although others are slow.
+    /// Like [`note`](Self::note), but never lowers the value. It is for a request that may be quick while others are
+    /// slow.
     #[cfg(feature = "etcd")]
     pub(crate) fn note_if_longer(&self, waited: Duration) {
         self.0.fetch_max(whole_milliseconds(waited), Ordering::Relaxed);
     }
 
-    /// The limit for the next request. It is at least the `configured` one.
+    /// The timeout for the next request. It is at least the `configured` one.
     pub(crate) fn timeout(&self, configured: Duration, lease: Duration) -> Duration {
         timeout_after(Duration::from_millis(self.0.load(Ordering::Relaxed)), configured, lease)
     }
 
-    /// Like [`limit`](Self::limit), for an attempt to connect.
+    /// Like [`timeout`](Self::timeout), for an attempt to connect. It may grow further, to cover several round trips.
     pub(crate) fn connect_timeout(&self, configured: Duration, lease: Duration) -> Duration {
         self.timeout(configured, lease.saturating_mul(ROUND_TRIPS_PER_CONNECT))
     }
 
-    /// Like [`limit`](Self::limit), where giving up costs the connection. It starts twice as high.
+    /// Like [`timeout`](Self::timeout), for a wait whose expiry closes the connection.
+    ///
+    /// That is costly, so it starts at twice the `configured` timeout, if the lease allows.
     #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
     pub(crate) fn silence_timeout(&self, configured: Duration, lease: Duration) -> Duration {
         self.timeout(timeout_after(configured / 2, configured, lease), lease)
     }
 }
 
-/// The limit for a request after one that has `waited` this long.
+/// The timeout for a request after one that has `waited` this long.
 pub(crate) fn timeout_after(waited: Duration, configured: Duration, lease: Duration) -> Duration {
     waited
         .saturating_mul(GROWTH)
@@ -133,7 +157,7 @@ pub(crate) fn timeout_after(waited: Duration, configured: Duration, lease: Durat
         .max(configured)
 }
 
-/// How long a connection may be silent before another is tried beside it, if a reply is needed within `limit`.
+/// How long to wait on a silent connection before also trying another, if the reply is needed within `timeout`.
 pub(crate) fn hedge_delay(timeout: Duration) -> Duration {
     (timeout / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER)
 }
@@ -161,7 +185,7 @@ impl Backoff {
         Self::between(Duration::from_millis(1), Duration::from_millis(100))
     }
 
-    /// The pauses after a refusal that only an operator can end, such as a missing permission.
+    /// The pauses after an error reply whose cause only an operator can fix, such as a missing permission.
     pub(crate) const fn after_denial() -> Self {
         Self::between(Duration::from_secs(1), Duration::from_secs(30))
     }

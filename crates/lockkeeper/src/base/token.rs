@@ -30,14 +30,14 @@ use std::fmt;
 pub struct Token(u64);
 
 impl Token {
-    /// Every token is below this number, up to which a 64-bit float is exact.
+    /// Every token is below this number. A 64-bit float, such as a number in Lua, represents all such integers exactly.
     pub(crate) const LIMIT: u64 = 1 << 53;
 
     pub(crate) const fn new(value: u64) -> Self {
         Self(value)
     }
 
-    /// `None` for the number 0, with which the engines grant read locks and permits.
+    /// Returns `None` for the number 0, which stands for "no token". Read locks and permits are granted with it.
     pub(crate) const fn checked(self) -> Option<Self> {
         if self.0 == 0 { None } else { Some(self) }
     }

@@ -1,4 +1,7 @@
-//! Credentials that change, and the thread that runs the user's function for them.
+//! Supports credentials that change, such as short-lived tokens.
+//!
+//! The user gives the keeper a *credentials function*, which is called for each new connection. This module runs that
+//! function on a thread of its own, with a timeout.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +16,7 @@ use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
-/// How many calls may be queued for a thread that the user's function blocks.
+/// How many calls may be queued while the user's function blocks its thread.
 const MAX_QUEUED_CALLS: usize = 64;
 
 /// A password, and optionally a user, for one new connection.
@@ -68,7 +71,7 @@ pub(crate) struct CredentialsSource {
 
 #[derive(Default)]
 struct CredentialsState {
-    /// The thread starts with the first call, and ends when its queue is dropped.
+    /// Sends calls to the thread. The thread starts with the first call, and ends when this sender is dropped.
     queue: Option<CredentialsQueue>,
     /// The user of the latest credentials for each server.
     users: HashMap<String, String>,
@@ -85,7 +88,7 @@ impl CredentialsSource {
         })
     }
 
-    /// Calls the function, and cancels it after `limit` or when this future is dropped. All errors are transient.
+    /// Calls the function, and cancels it after `timeout` or when this future is dropped. All errors are transient.
     pub(crate) async fn fetch(&self, server: &str, timeout: Duration) -> Result<Credentials, StepError> {
         let result = time::timeout(timeout, self.call(server.to_owned())).await;
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")));
@@ -96,11 +99,12 @@ impl CredentialsSource {
         Ok(credentials)
     }
 
-    /// The users of the latest credentials, whom a server may name in an error.
+    /// The user names in the latest credentials. A server may quote them in an error, from which they must be removed.
     pub(crate) fn users(&self) -> Vec<String> {
         lock(&self.state).users.values().cloned().collect()
     }
 
+    /// Runs the function on its thread, and waits for the result. An error completes "the credentials function ...".
     async fn call(&self, server: String) -> Result<Credentials, String> {
         let queue = self.queue().map_err(|error| format!("could not be started: {error}"))?;
         let function = Arc::clone(&self.function);
@@ -109,7 +113,7 @@ impl CredentialsSource {
             tokio::select! {
                 biased;
                 () = sender.closed() => {}
-                // The block defers the call, so that a cancelled one never starts.
+                // The async block delays the call until this branch is polled, so a cancelled call never starts.
                 result = async { function(server).await } => drop(sender.send(result.map_err(|error| describe(&*error)))),
             }
         };
@@ -118,6 +122,7 @@ impl CredentialsSource {
         result.await.map_err(|_| "panicked".to_owned())?
     }
 
+    /// Returns the sender for calls, and starts the thread if it is not running yet.
     fn queue(&self) -> io::Result<CredentialsQueue> {
         match &mut lock(&self.state).queue {
             Some(queue) => Ok(queue.clone()),

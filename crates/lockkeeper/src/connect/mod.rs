@@ -1,10 +1,12 @@
-//! Where and how all engines connect.
+//! Opens connections to servers, in the same way for every store.
 //!
-//! [`url`] splits a URL, and [`ConnectOptions`] has the settings that all stores share. This module opens the streams:
-//! it resolves a host, connects to one of its addresses, and encrypts.
+//! [`url`] parses a URL, and [`ConnectOptions`] has the settings that all stores share. [`HostSearch`] resolves the
+//! hosts and finds an address that responds. [`HostAddress::open`] connects to one address, with TLS if that is
+//! configured.
 //!
-//! The drivers only speak their protocols on these streams. On their own they would wait for an address that accepts
-//! connections but is frozen, and would install a cryptography provider for the whole process.
+//! The stores' client libraries only speak their protocols on the streams that this module opens. If they connected by
+//! themselves, they would wait for an address that accepts connections but is frozen. They would also install a
+//! cryptography provider for the whole process.
 
 pub(crate) mod credentials;
 mod options;
@@ -31,6 +33,7 @@ pub(crate) use self::search::HostSearch;
 pub(crate) use self::tls::CertificateCheck;
 pub(crate) use self::tls::TlsSettings;
 
+/// A stream that can be both read and written.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
@@ -49,7 +52,7 @@ pub(crate) struct HostAddress {
 }
 
 impl HostAddress {
-    /// Connects, and completes the TLS handshake if there are settings for one. The caller enforces the time limit.
+    /// Connects, and completes the TLS handshake if there are settings for one. The caller enforces the timeout.
     pub(crate) async fn open(&self, tls: Option<&TlsSettings>) -> io::Result<ServerStream> {
         let stream = TcpStream::connect(self.socket).await?;
         configure(&stream)?;

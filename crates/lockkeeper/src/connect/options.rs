@@ -1,4 +1,7 @@
-//! How to connect to any store: credentials, TLS and time limits.
+//! The connection settings that all stores share: credentials, TLS and timeouts.
+//!
+//! Each store's configuration contains a [`ConnectOptions`], which is read from the URL. The keeper's builder may then
+//! replace the credentials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,11 +24,12 @@ pub(crate) struct ConnectOptions {
     pub(crate) login: Login,
     /// Overrides `login` for each new connection.
     pub(crate) credentials: Option<Arc<CredentialsSource>>,
+    /// Whether connecting without a password or a client certificate is an error.
     require_auth: bool,
     /// Set exactly when the connections are encrypted.
     pub(crate) tls: Option<TlsSettings>,
     pub(crate) response_timeout: Duration,
-    /// Limits one connection attempt. A credentials function gets the same time before that.
+    /// The timeout of one attempt to connect. Before that attempt, a credentials function gets the same time again.
     pub(crate) connect_timeout: Duration,
     /// The program name that other clients see for this holder.
     pub(crate) client_name: String,
@@ -54,7 +58,9 @@ impl ConnectOptions {
         })
     }
 
-    /// Checks the final credentials and the TLS files, and warns if a remote server is used without credentials.
+    /// Checks the credentials and the TLS files, after the builder has made its changes.
+    ///
+    /// It also logs a warning if a remote server is used without credentials.
     pub(crate) fn check(&self, server: &str, is_local: bool) -> Result<(), Error> {
         if self.require_auth && !self.has_credentials() {
             return Err(invalid(format!(

@@ -1,8 +1,10 @@
-//! Races a silent attempt against others.
+//! Tries several candidates, such as hosts or connections, and takes the first that succeeds.
 //!
-//! A client cannot tell a dead connection from a slow server. So it never gives up an attempt in order to make
-//! another. It keeps both, and takes the first success. All stores search their hosts in this way, and Redis and etcd
-//! also replace a silent connection.
+//! A client cannot tell a dead connection from a slow server. If it gave up a silent attempt to make another, it might
+//! never reach a slow server. If it only waited, a dead one would use up its time. So it starts the next attempt, keeps
+//! the first one running, and takes the first success.
+//!
+//! All stores search their hosts in this way. Redis and etcd also use it to replace a silent connection.
 
 use std::time::Duration;
 
@@ -16,19 +18,22 @@ use crate::engine::{Cause, StepError};
 
 /// The timing of a race between numbered candidates.
 ///
-/// A candidate starts when the one before it has failed or is slow. While one candidate is silent, those that failed
-/// are tried again. They may be electing its successor.
+/// The candidates start in order. Each starts when the one before it has failed, or has been silent for `stagger`.
+///
+/// As long as some candidate is silent, those that failed with a transient error are retried. For example, the silent
+/// one may be a dead leader, and the others may fail only until they have elected a new one.
 #[derive(Clone, Copy)]
 pub(crate) struct Race {
     /// How long a silent candidate delays the next one.
     pub(crate) stagger: Duration,
-    /// After this time a silent candidate gets a further attempt. The earlier one may have been lost in an outage.
+    /// After this time, a silent candidate gets an additional attempt. The earlier one may have been lost in an outage.
     pub(crate) repeat_after: Duration,
+    /// The timeout of the whole race.
     pub(crate) timeout: Duration,
 }
 
 impl Race {
-    /// A race without repeats and without a time limit.
+    /// A race without a timeout, in which a silent candidate gets no additional attempt.
     pub(crate) const fn staggered(stagger: Duration) -> Self {
         Self {
             stagger,
@@ -37,10 +42,11 @@ impl Race {
         }
     }
 
-    /// Returns the first success, and drops the other attempts.
+    /// Runs the race. `attempt` starts an attempt for a candidate's number. The first success cancels all other
+    /// attempts.
     ///
     /// # Errors
-    /// At the limit, or once all candidates have failed. There is no cause if all were silent.
+    /// At the timeout, or once all candidates have failed. The cause is `None` if all were silent.
     pub(crate) async fn run<'a, T>(
         self,
         candidates: usize,
@@ -49,7 +55,8 @@ impl Race {
         let began = Instant::now();
         let mut running = FuturesUnordered::new();
         let mut errors = vec![None; candidates];
-        // When each candidate is tried next. The list ends with the first one that has not started.
+        // When each candidate is tried next, counted from `began`. The list has the candidates that have started, and
+        // then the next one to start.
         let mut due = vec![Duration::ZERO];
         while errors.contains(&None)
             && began.elapsed() < self.timeout
@@ -68,6 +75,7 @@ impl Race {
                 Ok(Some((failed, Err(error)))) => {
                     let retry = began.elapsed() + self.stagger.max(MIN_POLL_PAUSE);
                     due[failed] = if error.is_transient() { retry } else { Duration::MAX };
+                    // After a failure, the next candidate starts at once.
                     due[unstarted] = Duration::ZERO;
                     errors[failed] = Some(error);
                 }
@@ -78,7 +86,10 @@ impl Race {
     }
 }
 
-/// The error that an operator must act on, or else the failure of each candidate.
+/// Chooses the cause to report for a failed race.
+///
+/// An error that is not transient comes first, because an operator must act on it. If the candidates were just
+/// unreachable, their messages are joined.
 fn summary(mut errors: Vec<StepError>) -> Option<Cause> {
     errors.sort_by_key(|error| (error.is_transient(), error.is_unanswered()));
     errors.dedup();
@@ -119,7 +130,7 @@ mod tests {
     }
 
     #[test(paused)]
-    async fn silent_candidates_start_in_turn_and_are_repeated() {
+    async fn silent_candidates_start_in_turn_and_are_retried() {
         assert_eq!(attempts(&[None, None]).await, [(0, 0), (1, 200), (0, 500)]);
     }
 

@@ -1,4 +1,7 @@
 //! Finds an address that responds, among all addresses of one or more hosts.
+//!
+//! A URL may list several hosts, and each host name may resolve to several addresses. Any of them may be down or
+//! frozen. The engines use a [`HostSearch`] to connect to the first one that works.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -9,10 +12,12 @@ use futures_util::{FutureExt, TryFutureExt};
 use super::{HostAddress, Race, authority, resolve};
 use crate::engine::{Cause, StepError};
 
-/// A [`Race`] of the hosts, and within each host of its addresses. Each attempt resolves the name again.
+/// A [`Race`] between the hosts, and within each host a race between its addresses.
+///
+/// Each attempt on a host resolves its name again. `stagger`, `repeat_after` and `timeout` are as in [`Race`].
 pub(crate) struct HostSearch<'a> {
     pub(crate) hosts: &'a [(String, u16)],
-    /// The address that was used before. It is tried last.
+    /// The address of the previous connection. It is tried last, because it has probably just failed.
     pub(crate) previous: Option<&'a HostAddress>,
     /// The index of the host to begin with, if there is no `previous` address.
     pub(crate) first: usize,
@@ -22,7 +27,7 @@ pub(crate) struct HostSearch<'a> {
 }
 
 impl<'a> HostSearch<'a> {
-    /// A search without repeats and without a time limit.
+    /// A search without a timeout, in which a silent host gets no additional attempt.
     pub(crate) const fn of(hosts: &'a [(String, u16)]) -> Self {
         Self {
             hosts,
@@ -36,7 +41,8 @@ impl<'a> HostSearch<'a> {
 
     /// Returns the result of the first attempt that succeeds.
     ///
-    /// An attempt must wait for a reply of the server, because the kernel accepts connections for a frozen one.
+    /// `attempt` must wait for a reply from the server. Connecting alone proves nothing, because the kernel accepts
+    /// connections even for a frozen server.
     pub(crate) async fn run<'f, T: Send>(
         self,
         attempt: impl Fn(HostAddress) -> BoxFuture<'f, Result<T, StepError>> + Sync,
@@ -46,7 +52,8 @@ impl<'a> HostSearch<'a> {
             repeat_after: self.repeat_after,
             timeout: self.timeout,
         };
-        // A silent address must not hide that another address of its host has refused for good.
+        // The first error that is not transient, such as a wrong password. It is kept here because a host's race does
+        // not end while one of its addresses is silent. The search would then report only a timeout.
         let refusal = OnceLock::new();
         let first = self.previous.map_or(self.first, |previous| previous.index + 1);
         let host = |number| {
@@ -57,6 +64,7 @@ impl<'a> HostSearch<'a> {
         found.map_err(|cause| self.error(refusal.into_inner().or(cause)))
     }
 
+    /// Resolves one host, and races its addresses.
     async fn search_host<'f, T: Send>(
         &self,
         index: usize,
@@ -85,6 +93,7 @@ impl<'a> HostSearch<'a> {
         race.await.map_err(|cause| self.error(cause))
     }
 
+    /// The error of a failed race. Without a cause, every attempt was silent, and the error is a timeout.
     fn error(&self, cause: Option<Cause>) -> StepError {
         let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
         StepError::none(cause.unwrap_or_else(|| Cause::no_reply("connection", hosts.join(","), self.timeout)))

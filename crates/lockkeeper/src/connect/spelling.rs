@@ -1,6 +1,6 @@
-//! Finds the word that a mistyped one was meant to be.
+//! Suggests the intended word for a mistyped one, for the "did you mean" in the error about an unknown URL parameter.
 
-/// The known word that is most like `typed`, if they differ in about a third of its letters at most.
+/// Returns the known word that is closest to `typed`. `None` if more than about a third of its letters would differ.
 pub(super) fn nearest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
     let typed = typed.to_ascii_lowercase();
     let (distance, word) = known.iter().map(|word| (edit_distance(&typed, word), *word)).min()?;

@@ -13,7 +13,7 @@ use tokio::time;
 
 use crate::{Error, Keeper};
 
-/// A generous time limit whose only purpose is to fail a hung test.
+/// A generous timeout whose only purpose is to fail a hung test.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
@@ -125,7 +125,7 @@ async fn tls_verifies_the_name_at_every_address_of_a_store() {
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
 }
 
-/// An attempt from an outage may never get a reply. Waiting for its limit would cost a session its holds.
+/// An attempt from an outage may never get a reply. Waiting for its timeout would cost a session its holds.
 #[test(timed)]
 async fn a_keeper_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     let ensemble = Ensemble::shared(Store::Etcd).await;

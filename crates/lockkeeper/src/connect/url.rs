@@ -1,6 +1,10 @@
-//! The syntax of all URLs: `scheme://user:password@host:port,host/path?name=value&name=value`.
+//! Parses the syntax that the URLs of all stores share:
+//! `scheme://user:password@host:port,host/path?name=value&name=value`.
 //!
-//! Error messages quote only a scheme or the name of a parameter. Any other part of a mistyped URL may be a password.
+//! Each store's configuration starts from a [`ServerUrl`], and interprets the path and its own parameters.
+//!
+//! An error message must never reveal a password. If a password contains an unescaped `/`, `?` or `@`, pieces of it end
+//! up in other parts of the URL. So the messages quote only a scheme or the name of a parameter.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -28,11 +32,11 @@ const SECRET_PARAMETERS: [&str; 2] = ["password", "sentinel-login"];
 /// A URL in parts, which are still percent-encoded.
 #[derive(Clone)]
 pub(crate) struct ServerUrl<'a> {
-    /// In lower case.
+    /// The scheme, in lower case.
     pub(crate) scheme: String,
     /// The logins and hosts.
     authority: &'a str,
-    /// Empty, or with a leading slash.
+    /// The path. It is empty, or starts with a slash.
     pub(crate) path: &'a str,
     pub(crate) parameters: UrlParameters,
 }
@@ -43,7 +47,9 @@ impl<'a> ServerUrl<'a> {
         Self::parse_shared(url, own_parameters, &[])
     }
 
-    /// Like [`parse`](Self::parse), and also accepts the parameters of `other_clients`, which no error lists.
+    /// Like [`parse`](Self::parse), for a URL that is shared with other client libraries.
+    ///
+    /// It also accepts their parameters, `other_clients`. An error does not list those among the known parameters.
     pub(crate) fn parse_shared(
         url: &'a str,
         own_parameters: &[&'static str],
@@ -62,7 +68,7 @@ impl<'a> ServerUrl<'a> {
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = split_authority(rest);
-        // Without valid hosts before it, the `?` may be inside a password.
+        // If no valid hosts precede the `?`, it may be inside a password. An error must then not quote what follows it.
         let mut hosts = authority.split(',').filter_map(|host| host.rsplit('@').next());
         let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, 1).is_some());
         Ok(Self {
@@ -108,7 +114,8 @@ impl<'a> ServerUrl<'a> {
 
     /// Returns one URL for each host, if the hosts have logins of their own, as in `a:1@one,b:2@two`.
     ///
-    /// Otherwise returns this URL alone. In `a:1,2@one,two` the password has a comma.
+    /// Otherwise returns this URL alone. For example, `a:1,2@one,two` has only one login, whose password contains a
+    /// comma.
     pub(crate) fn split_by_login(self) -> Vec<Self> {
         let of_host = |authority| Self {
             authority,
@@ -132,7 +139,7 @@ fn parts_by_login(authority: &str) -> Vec<&str> {
     parts.collect()
 }
 
-/// Removes the passwords from a valid URL. In an invalid one, they could be anywhere.
+/// Removes the passwords from a URL. The URL must be valid, because in an invalid one a password could be anywhere.
 pub(crate) fn without_passwords(url: &str) -> String {
     if let Some(nodes) = quorum_urls(url) {
         let nodes = Vec::from_iter(nodes.split(char::is_whitespace).map(without_passwords));
@@ -209,9 +216,9 @@ impl Login {
 pub(crate) struct UrlParameters(Vec<(&'static str, String)>);
 
 impl UrlParameters {
-    /// Rejects a name that is repeated, or neither common nor one of `own` or `unlisted`.
+    /// Parses a query string. Rejects a name that occurs twice, or that is neither common nor in `own` or `unlisted`.
     ///
-    /// The error quotes an unknown name only if `may_quote` is set, and the name cannot be the rest of a password.
+    /// The error quotes an unknown name only if `may_quote` is set, and the name cannot be a piece of a password.
     pub(crate) fn parse(
         query: &str,
         own: &[&'static str],
@@ -269,7 +276,7 @@ impl UrlParameters {
         self.get(name).map(read).transpose()
     }
 
-    /// Reads a time, which is at least a millisecond.
+    /// Reads a duration such as `250ms`, which must be at least a millisecond.
     pub(crate) fn time(&self, name: &str) -> Result<Option<Duration>, Error> {
         let expected = "a number above zero with a unit, as in 250ms, 2s, 5m or 1h";
         self.read(name, expected, duration)

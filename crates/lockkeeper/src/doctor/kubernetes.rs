@@ -1,7 +1,8 @@
-//! Checks what an account may do with the Leases of a Kubernetes namespace.
+//! The doctor for Kubernetes, which checks what the service account may do with the Leases of its namespace.
 //!
-//! An account for elections may not delete Leases, so a real election would leave one behind. The trials therefore send
-//! each kind of request by itself, and the write as a dry run.
+//! The trials hold no real election. That would create a Lease, which an account with only the permissions for
+//! elections could not delete afterwards. Instead they send each kind of request separately, and the write as a dry
+//! run.
 
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
     diagnosis.map_err(|error: StepError| error.into_nameless_error("connecting"))
 }
 
+/// Tries to read, write, watch and list Leases, and adds a finding for each trial that fails.
 async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Findings) -> Vec<Trial> {
     let timeout = || StepTimeout::total(timeout);
     let read_and_write = async {
@@ -81,6 +83,7 @@ async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Fi
     vec![election, watch, list]
 }
 
+/// Converts the result of a request into a [`Trial`]. `success` is its detail if the request has worked.
 fn trial(what: &'static str, success: &str, result: Result<(), StepError>) -> Trial {
     let (verdict, detail) = match result {
         Ok(()) => (Verdict::Works, success.to_owned()),

@@ -1,8 +1,14 @@
-//! The doctor: reads the servers' settings, and tries a lock on them.
+//! The doctor, which tells an operator how safe locks are on a deployment. The CLI runs it as `lockkeeper doctor`.
 //!
-//! `redis` and `session` check the settings. The [`trials`] use an ordinary mutex, so they are the same on all those
-//! deployments. `kubernetes` has no mutex, and brings its own trials. All write into the [`report`]. No other module
-//! depends on this one.
+//! A diagnosis has three kinds of results, all defined in [`report`]:
+//!
+//! - The *guarantee* is the row of the table in `guide/failover.md` that applies to the deployment.
+//! - A *finding* is a problem or an observation, with its consequence and its remedy.
+//! - A *trial* really uses something, such as a mutex, and reports whether it works.
+//!
+//! The modules `redis` and `session` read and check the servers' settings. The [`trials`] then use an ordinary mutex,
+//! so they are the same for all those stores. Kubernetes has no mutex, so the module `kubernetes` has trials of its
+//! own. Nothing else in the library depends on the doctor.
 
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
@@ -29,15 +35,15 @@ const TRIAL_NAMES: usize = 8;
 impl KeeperBuilder {
     /// Tries a mutex on the deployment at `url`, and checks which guarantee its settings give.
     ///
-    /// The first diagnosis covers the whole deployment and has the [trials](Diagnosis::trials). One for each master or
-    /// member follows, if there are several. This takes a few seconds. Must be called on a tokio runtime.
+    /// The first diagnosis covers the whole deployment and has the [trials](Diagnosis::trials). If there are several
+    /// masters or members, a diagnosis of each follows. This takes a few seconds. Must be called on a tokio runtime.
     ///
-    /// The trials add a random suffix to `name`, so pass a name that the user may use. The URL's `prefix` applies to it.
-    /// All that they store is removed or expires. Without a name there are no trials. The time limits of the checks and
-    /// trials follow the URL's `connect-timeout` and `response-timeout`.
+    /// The trials add a random suffix to `name`, so pass a name for which the server's user has permissions. The URL's
+    /// `prefix` applies to it. Everything that the trials store is removed or expires. Without a name there are no
+    /// trials. The timeouts of the checks and trials follow the URL's `connect-timeout` and `response-timeout`.
     ///
-    /// On PostgreSQL this never installs or migrates the schema. If a keeper would have to, or if this role cannot lock,
-    /// there are no trials, and the finding `trials-skipped` says why.
+    /// On PostgreSQL this never installs or migrates the schema. If a keeper would first have to do so, or if this role
+    /// cannot lock, there are no trials, and the finding `trials-skipped` says why.
     ///
     /// On Kubernetes the trials use `name` itself, and change nothing. They check the permissions for that election.
     ///
@@ -63,6 +69,7 @@ impl KeeperBuilder {
     }
 }
 
+/// Checks the settings of the URL's store, and then runs the trials if there is a name for them.
 fn diagnose<'a>(
     builder: KeeperBuilder,
     url: &'a str,
@@ -96,6 +103,7 @@ fn diagnose<'a>(
     })
 }
 
+/// Checks the settings of a Redis deployment. With a `name`, it also finds the commands that the user may not run.
 #[cfg(feature = "redis")]
 async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>) -> Result<SettingsReport, Error> {
     let mut deployment = builder.redis_deployment(crate::backend::redis::Deployment::from_url(url.reveal())?)?;
@@ -104,7 +112,8 @@ async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>
         .transpose()?;
     let (mut diagnoses, masters) = redis::diagnose(deployment).await?;
     if let Some(name) = name {
-        // The task deletes its key even if the caller is gone.
+        // The check may create a key, and deletes it at the end. It runs as a task, so that cancelling the caller
+        // cannot leave that key behind.
         let checked = tokio::spawn(masters.check_commands(name)).await;
         diagnoses[0].add(checked.map_err(|_| Error::Closed)?);
     }

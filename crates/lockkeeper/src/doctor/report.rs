@@ -1,4 +1,6 @@
-//! The result of diagnosing a deployment, and the list in which the checks collect their findings.
+//! The public types of the doctor's results, and the list in which the checks collect their findings.
+//!
+//! A check reports a problem with `out.add(severity, id, found).why(..).remedy(..)`, where `out` is a [`Findings`].
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -15,7 +17,7 @@ pub struct Diagnosis {
     pub guarantee: Option<Guarantee>,
     /// What weakens the guarantee, most severe first.
     pub findings: Vec<Finding>,
-    /// What was tried on the deployment. Only its first diagnosis has trials.
+    /// What was tried on the deployment. Only the first diagnosis, which covers the whole deployment, has trials.
     pub trials: Vec<Trial>,
     /// The rules for `ACL SETUSER` that allow every object under the URL's `prefix`, and no other names.
     ///
@@ -44,6 +46,7 @@ impl Diagnosis {
         Self::new(server, "unknown".to_owned(), None, out)
     }
 
+    /// Adds more findings, and keeps the list sorted by severity.
     pub(super) fn add(&mut self, findings: Findings) {
         self.findings.extend(findings.0);
         self.findings.sort_by_key(|finding| Reverse(finding.severity));
@@ -77,7 +80,7 @@ pub struct Trial {
 pub enum Verdict {
     /// It works.
     Works,
-    /// It works, but waiters depend on their timers.
+    /// It works, but no signal wakes the waiters. They find a free lock only when their timers fire.
     Slow,
     /// This user lacks a permission for it.
     Forbidden,
@@ -165,6 +168,7 @@ pub struct Finding {
 pub(crate) struct Findings(pub(crate) Vec<Finding>);
 
 impl Findings {
+    /// Adds a finding. `found` says what was observed. The caller completes the finding through the returned draft.
     pub(crate) fn add(&mut self, severity: Severity, id: &'static str, found: &str) -> FindingDraft<'_> {
         let index = self.0.partition_point(|other| other.severity >= severity);
         let finding = Finding {
@@ -200,7 +204,7 @@ pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
-/// The major, minor and patch number of a version.
+/// Parses a version such as `3.6.5` or `9.0.0-rc1` into its major, minor and patch numbers.
 pub(crate) fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
     let mut numbers = version.split(['.', '-']).map(|number| number.parse().ok());
     Some((numbers.next()??, numbers.next()??, numbers.next()??))

@@ -1,4 +1,7 @@
-//! Tries a mutex and its signal with two keepers, which stand for two processes.
+//! The doctor's trials, which use a real mutex to find problems that the settings do not show.
+//!
+//! Two keepers act as two processes. The trial `mutex` checks that they exclude each other. The trial `signal` checks
+//! that a release by one keeper wakes the other.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use crate::keeper::{Keeper, KeeperBuilder, StoreUrl};
 /// A verdict, and what was observed.
 type TrialResult = Result<(Verdict, String), Error>;
 
-/// Runs the trials under names that no other client uses, and adds the findings that follow.
+/// Runs the trials under names that no other client uses, and adds a finding for each trial that does not work.
 pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String], out: &mut Findings) -> Vec<Trial> {
     let timeout = url.round_trip_timeout;
     let builder = builder.record_process(false).unreachable_after(timeout);
@@ -32,6 +35,7 @@ pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String]
     trials
 }
 
+/// The trial `mutex`: checks on all names at once that the two keepers exclude each other.
 async fn mutexes(first: &Keeper, second: &Keeper, names: &[String]) -> TrialResult {
     for is_exclusive in join_all(names.iter().map(|name| excludes(first, second, name))).await {
         if !is_exclusive? {
@@ -44,6 +48,7 @@ async fn mutexes(first: &Keeper, second: &Keeper, names: &[String]) -> TrialResu
     ))
 }
 
+/// Acquires, extends and releases `name` with the first keeper. Returns whether the second found it busy meanwhile.
 async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, Error> {
     let guard = first.mutex(name).try_lock().await?;
     match second.mutex(name).try_lock().await {
@@ -56,7 +61,10 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
     Ok(true)
 }
 
-/// Listens like a waiter, but without the timer that would hide a missing signal.
+/// The trial `signal`: checks that a release by the first keeper reaches a subscription of the second.
+///
+/// It subscribes directly instead of calling `lock()`. A real waiter also retries on a timer, which would hide a
+/// missing signal.
 async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) -> TrialResult {
     let guard = first.mutex(name).try_lock().await?;
     let mutex = second.mutex(name);
@@ -68,7 +76,8 @@ async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) 
             format!("the server confirmed no subscription in {timeout:?}"),
         ));
     }
-    // The confirmation counts as a signal too. This request outlasts it.
+    // The confirmation of the subscription also counts as a signal, and must not be mistaken for that of the release.
+    // This extra round trip lets it arrive before the count is read.
     guard.extend(DEFAULT_LEASE).await?;
     let seen = channel.count();
     guard.unlock().await?;
@@ -78,7 +87,7 @@ async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) 
     Ok((Verdict::Works, "a release woke a subscriber".to_owned()))
 }
 
-/// Adds the finding for a trial that did not work.
+/// Converts a result into a [`Trial`], and adds a finding if the trial did not work.
 fn judge(what: &'static str, result: TrialResult, out: &mut Findings) -> Trial {
     let (verdict, detail) = match result {
         Ok(observed) => observed,

@@ -1,4 +1,7 @@
 //! Why a step failed, and the public error that reports it.
+//!
+//! Every engine translates the errors of its store into a [`StepError`]. The services read it to decide whether to
+//! retry the step, and whether they must undo it. When they give up, they convert it to the public [`Error`].
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -22,14 +25,18 @@ pub(crate) struct StepError {
     pub(crate) effect: Effect,
 }
 
+/// The reason why a step failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// No connection, or a broken one.
     Unreachable(String),
-    /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
+    /// The request timed out. The fields are what the client waited for, and how long the server has been silent.
+    ///
+    /// The server is not necessarily down. It may only be slow.
     NoReply(String, Duration),
-    /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
-    /// the step can be retried immediately.
+    /// The request missed its use-by time, so it had no effect.
+    ///
+    /// The server's reply corrects the engine's estimate of the server's clock, so the step can be retried immediately.
     Late,
     /// The owner id is being released, so the engine did not send this acquire. A new owner id may succeed.
     Revoked,
@@ -48,18 +55,20 @@ pub(crate) enum Cause {
     WrongKind(ObjectKind),
     /// The step ran, but too few replicas confirmed it in time.
     Unconfirmed { confirmed: u32, wanted: u32 },
-    /// A node of a quorum has restarted, and votes again after `left`. Only the quorum sees this.
+    /// A node of a quorum has restarted, and may have lost its locks. Its vote counts again after `left`.
+    ///
+    /// The quorum engine handles this cause itself, so the services never see it.
     Quarantined { left: Duration },
-    /// The store cannot use the name or the lease, such as one whose margin would use up the session timeout.
+    /// The store cannot use the name or the lease. For example, the margin may be too long for the session's timeout.
     Invalid(Box<Error>),
-    /// The hold that the step should convert does not exist.
+    /// The hold that the step should upgrade or downgrade does not exist.
     NotHeld,
     /// Too few nodes of a quorum gave a usable reply.
     NoQuorum(NoQuorum),
 }
 
 impl Cause {
-    /// A timeout while waiting for `missing`, such as an answer or a connection, from the `server` at this address.
+    /// A timeout while waiting for `missing`, such as a reply or a connection, from the `server` at this address.
     pub(crate) fn no_reply(missing: &str, server: impl Display, silence: Duration) -> Self {
         Self::NoReply(format!("{missing} from {server}"), silence)
     }
@@ -75,6 +84,7 @@ pub(crate) struct NoQuorum {
 }
 
 impl StepError {
+    /// An error of a step that certainly had no effect.
     pub(crate) const fn none(cause: Cause) -> Self {
         Self {
             cause,
@@ -82,6 +92,7 @@ impl StepError {
         }
     }
 
+    /// An error of a step that may have run.
     pub(crate) fn possible(cause: Cause) -> Self {
         Self {
             cause,
@@ -94,17 +105,17 @@ impl StepError {
         Self::none(Cause::Unreachable(reason.into()))
     }
 
-    /// A refusal of a request that has had no effect.
+    /// The error for a request that the server refused with an error reply, and that had no effect.
     pub(crate) const fn refused(refusal: Refusal, detail: String) -> Self {
         Self::none(Cause::Refused(refusal, detail))
     }
 
-    /// A request that `server` has not answered. It may have run.
+    /// The error for a request to which `server` has not replied in time. The request may have run.
     pub(crate) fn no_answer(server: impl Display, silence: Duration) -> Self {
         Self::possible(Cause::no_reply("answer", server, silence))
     }
 
-    /// The error for a step that the object does not have. The services never request such a step.
+    /// The error for a step that does not apply to this kind of object. The services never request such a step.
     pub(crate) fn not_offered(target: &Target) -> Self {
         Self::none(Cause::WrongKind(target.spec.kind))
     }
@@ -119,7 +130,7 @@ impl StepError {
         !self.is_unanswered() || self.effect == Effect::None
     }
 
-    /// How long the request waited, if a missing reply is its only problem. The server may then just be busy.
+    /// How long the server has been silent, if the step failed only by a timeout. The server may then just be slow.
     pub(crate) const fn silence(&self) -> Option<Duration> {
         match &self.cause {
             Cause::NoReply(_, silence) => Some(*silence),
@@ -128,10 +139,13 @@ impl StepError {
         }
     }
 
-    /// Adds the error of a later request for the same purpose.
+    /// Merges the error of a retry into this error, so that the caller is told the most useful cause.
     ///
-    /// A briefly missing reply does not replace a real cause: the last tries before a deadline have little time. If
-    /// either request may have taken effect, the combined error says so.
+    /// Normally the later cause replaces the earlier one. The exception is a very short timeout. The last retries
+    /// before a deadline have little time, so they may time out even on a healthy server. Such a timeout must not hide
+    /// a real cause, such as a failover.
+    ///
+    /// If either request may have taken effect, the merged error says so.
     pub(crate) fn follow_with(&mut self, later: Self) {
         if later.effect == Effect::Possible {
             self.effect = Effect::Possible;
@@ -154,7 +168,7 @@ impl StepError {
         }
     }
 
-    /// Converts to the public error, after the last retry.
+    /// Converts to the public error, after the last retry. `doing` names the action in the message, as in "acquiring".
     pub(crate) fn into_error(self, doing: &'static str, target: &Target) -> Error {
         self.into_error_of(doing, &target.name, target.spec.kind)
     }

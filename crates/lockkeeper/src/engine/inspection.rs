@@ -1,4 +1,7 @@
-//! The result of inspecting a name.
+//! The result of inspecting a name: which kind of object it is, who holds it, and who waits for it.
+//!
+//! An engine builds an [`Inspection`] as the reply to the step `Inspect`. Users get it from `Keeper::inspect` and from
+//! scans, and the services use it to name the holder in the message of a timeout.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +14,7 @@ use crate::base::owner::{Owner, is_own_id};
 use crate::base::process::Process;
 use crate::base::token::Token;
 
-/// How many holders a message names.
+/// The most holders that a message lists by name.
 const MAX_NAMED_HOLDERS: usize = 3;
 
 /// The state of a name on the server, from [`Keeper::inspect`](crate::Keeper::inspect).
@@ -65,7 +68,9 @@ pub struct Inspection {
     ///
     /// It is empty on other deployments. The other fields show the majority's view.
     pub nodes: Vec<(String, Option<Vec<Holder>>)>,
-    /// Whether the value is stored like a lock, but with contents that no lock has. A scan skips it.
+    /// Whether the value is probably application data. It has the type of a lock, but not the contents of one.
+    ///
+    /// A scan skips such a name.
     pub(crate) may_be_data: bool,
 }
 
@@ -112,7 +117,8 @@ impl Inspection {
     /// Whether the key may be unrelated data, because neither Lockkeeper nor Redisson is known to have written it.
     ///
     /// Redis stores a lock of rslock or `SET NX` like a cache entry, and an idle semaphore or a latch of Redisson like
-    /// a counter. The other fields describe such a key as a lock, so its holder's `owner` may be the application's data.
+    /// a counter. The other fields describe such a key as a lock, so its holder's `owner` may be the application's
+    /// data.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -149,7 +155,7 @@ impl Inspection {
         self.is_held().then(|| parts.join(" and "))
     }
 
-    /// Adds the mark of a job, which every store keeps apart from the job's lock.
+    /// Adds the mark of a job. Every store keeps the mark apart from the job's lock, so it is read separately.
     pub(crate) fn with_mark(self, mark: i64) -> Self {
         let mark = mark_time(mark);
         let kind = self.kind.or(mark.map(|_| ObjectKind::Job));

@@ -1,4 +1,6 @@
-//! Listing the names of a deployment, one page at a time.
+//! The types for listing the names in a store, one page at a time, as with Redis' `SCAN`.
+//!
+//! `Engine::list` takes a [`Cursor`], and returns a [`Page`] with the next cursor.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -7,13 +9,15 @@ use futures_util::future::BoxFuture;
 
 use super::StepError;
 
-/// The names that one step found, and the cursor for the next step, or `None` at the end.
+/// The names that one request found, and the cursor for the next request. The cursor is `None` after the last page.
 pub(crate) type Page = (Vec<String>, Option<Cursor>);
 
 /// The future of one page.
 pub(crate) type Listing<'a> = BoxFuture<'a, Result<Page, StepError>>;
 
-/// The position of a scan; by default its start. Only the engine that returned it can interpret it.
+/// The position of a scan. The default value is the start.
+///
+/// Each engine stores a type of its own in it, so only the engine that returned a cursor can interpret it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cursor(Option<Arc<dyn Any + Send + Sync>>);
 
@@ -22,6 +26,7 @@ impl Cursor {
         Self(Some(Arc::new(position)))
     }
 
+    /// Returns the stored position, or `T::default()` at the start of a scan.
     pub(crate) fn position<T: Any + Clone + Default>(&self) -> T {
         let position = self.0.as_ref().and_then(|position| position.downcast_ref());
         position.cloned().unwrap_or_default()

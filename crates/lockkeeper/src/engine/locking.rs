@@ -1,4 +1,8 @@
-//! The steps of an object that is held, and their replies: acquire, renew and release.
+//! The steps that acquire, renew and release an object, and their replies.
+//!
+//! These steps apply to every object that can be held: locks, semaphores and elections. The services fill them in, and
+//! each engine translates them into requests to its store. An engine ignores the fields that do not apply to the
+//! object.
 
 use std::sync::Arc;
 
@@ -6,7 +10,7 @@ use super::{InFlightRequests, RemovalNotice, SessionProof, Target};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
 
-/// Acquires the object, or reports how long the present hold has left.
+/// The step that acquires an object. If the object is busy, the reply says how long the current hold has left.
 #[derive(Clone, Debug)]
 pub(crate) struct Acquire {
     pub(crate) target: Arc<Target>,
@@ -15,23 +19,30 @@ pub(crate) struct Acquire {
     pub(crate) from: Option<Owner>,
     /// The lease in milliseconds.
     pub(crate) lease: u64,
-    /// The part of `lease` that the caller has not asked for, and that only covers local hand-offs.
+    /// The milliseconds that were added to the caller's fixed lease to cover local hand-offs. `lease` includes them.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
     )]
     pub(crate) extra_ms: u64,
-    /// How many tokens to reserve for local hand-offs; at least 1. A grant may have fewer.
+    /// How many fencing tokens to reserve, at least 1. Each local hand-off uses one. A grant may have fewer.
     pub(crate) block: u32,
     /// How many permits a counting semaphore grants. Leased permits are counted by the ids in `owner`.
     pub(crate) permits: u32,
-    /// The declared total of a semaphore with leased permits. The step sets it first, even if it is then refused.
+    /// The total number of permits that the caller has declared for a semaphore with leased permits.
+    ///
+    /// The step sets this total first, even if the semaphore then turns out to be busy.
     pub(crate) total_permits: Option<u32>,
-    /// Set if a refused caller will wait. Some objects then record it on the server.
+    /// Set if the caller will wait when the object is busy. Some objects then record the waiter on the server.
     pub(crate) waiting: Option<Waiting>,
-    /// Whether the caller is refused while a free mutex, or a free permit, is left to other waiters.
+    /// Whether the caller respects the turns of other waiters.
+    ///
+    /// The server sometimes keeps a free mutex or permit for others, as during a yield or a priority (see
+    /// `ARCHITECTURE.md`). A caller that yields gets a busy reply during that time.
     pub(crate) yields: bool,
-    /// For how many milliseconds a refused caller counts as polling for a mutex, which makes its releases yield.
+    /// For how many milliseconds after a busy reply the server should assume that this caller polls for the mutex.
+    ///
+    /// No signal wakes a caller that polls. So during that time, releases occasionally leave the mutex free for it.
     pub(crate) polls_for: u64,
     /// Set if the caller's process has long been losing the race for an object that has no queue on the server.
     pub(crate) starving: Option<Starving>,
@@ -41,7 +52,7 @@ pub(crate) struct Acquire {
 }
 
 impl Acquire {
-    /// One token or permit, for a caller that does not wait.
+    /// Creates an acquire of one token or permit, for a caller that does not wait.
     pub(crate) fn new(target: &Arc<Target>, owner: &Owner, lease: u64) -> Self {
         Self {
             target: Arc::clone(target),
@@ -61,12 +72,12 @@ impl Acquire {
         }
     }
 
-    /// Whether the caller has met no other caller so far.
+    /// Whether the step shows no sign of contention. Redis may then use a cheaper script.
     pub(crate) const fn is_uncontended(&self) -> bool {
         self.block <= 1 && self.waiting.is_none() && self.polls_for == 0 && self.starving.is_none()
     }
 
-    /// The queue entry that this step creates if the mutex is busy.
+    /// The entry that this step adds to the server's queue if the mutex is busy. `None` without remote hand-offs.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
         let waiting = self.waiting.filter(|_| self.target.hands_off_remotely())?;
         Some(QueueEntry {
@@ -79,22 +90,24 @@ impl Acquire {
 /// The details of a caller that will wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Waiting {
-    /// How long it has waited, in milliseconds.
+    /// How long the caller has waited so far, in milliseconds.
     pub(crate) waited: u64,
-    /// How long the server reserves a queue position, or a lock handed off, for a silent waiter, in milliseconds.
+    /// The grace period in milliseconds: how long the server waits for this waiter if it stops sending requests.
+    ///
+    /// For that long, the server keeps the waiter's queue entry, or a lock that was handed off to it.
     pub(crate) grace: u64,
 }
 
 /// A process that asks for priority, because others keep acquiring the object before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Starving {
-    /// Random, and the same in all its attempts.
+    /// A random number that identifies the process. It is the same in all attempts of one wait.
     pub(crate) id: u32,
-    /// How long it claims to have been refused, in milliseconds. The longest wait gets the priority.
+    /// How long the process claims to have found the object busy, in milliseconds. The longest wait gets the priority.
     pub(crate) waited: u64,
 }
 
-/// An entry in the queue of a mutex: the terms of a remote hand-off to its owner.
+/// An entry in the server's queue for a mutex. It tells the release script how to grant the lock to this waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct QueueEntry {
     /// The TTL of the handed-off lock until its first renewal, in milliseconds.
@@ -103,14 +116,18 @@ pub(crate) struct QueueEntry {
     pub(crate) block: u32,
 }
 
-/// The longest time between two polls of a queued waiter, in milliseconds. The lock may have been handed off to a
-/// process that never reacts.
+/// The longest time between two requests of a waiter that has a queue entry, in milliseconds.
+///
+/// The waiter cannot rely on signals alone. The lock may have been handed off to a process that never reacts, and then
+/// it expires without a signal.
 pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
 
-/// The longest time for which a contended mutex is left free for outside waiters.
+/// The longest yield, in microseconds. During a yield, a contended mutex is left free for clients outside its queue.
 pub(crate) const MAX_YIELD_US: u64 = 100_000;
 
-/// Releases this owner's hold and removes it from any queue. A mutex is handed off to its next waiter.
+/// The step that releases an owner's hold, and removes the owner from any queue on the server.
+///
+/// If a mutex has queued waiters, the step also hands it off to the next one.
 #[derive(Clone, Debug)]
 pub(crate) struct Release {
     pub(crate) target: Arc<Target>,
@@ -119,7 +136,10 @@ pub(crate) struct Release {
     pub(crate) queue_entry: Option<QueueEntry>,
     /// Whether this is the first release of a hold that has no known waiters and no queue entry.
     pub(crate) is_uncontended: bool,
-    /// The requests of the owner id, if some may still run. The answer then says whether this release is final.
+    /// The earlier requests of the owner id, if some of them are unanswered and may still run.
+    ///
+    /// Such a request could acquire the lock after this release. `Answer::open_for` says whether that is still
+    /// possible.
     pub(crate) unanswered: Option<Arc<InFlightRequests>>,
 }
 
@@ -143,7 +163,7 @@ impl Release {
     }
 }
 
-/// Releases the object regardless of its owner, and reports whether it was held.
+/// The step that releases an object regardless of its owner. The reply says whether the object was held.
 #[derive(Clone, Debug)]
 pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 
@@ -152,16 +172,20 @@ pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 pub(crate) struct Renew {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    /// The new TTL in milliseconds. A longer TTL is kept.
+    /// The new TTL in milliseconds. If more time is left already, the server keeps that.
     pub(crate) lease: u64,
-    /// The longest TTL ever requested for this hold. A longer TTL comes from a clock step, and is cut to this.
+    /// The longest TTL that was ever requested for this hold, in milliseconds.
+    ///
+    /// The key can have more time left only if the server's clock has stepped back. The renewal then cuts the TTL to
+    /// this.
     pub(crate) longest: u64,
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
+/// The reply to an [`Acquire`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Acquired {
-    /// Granted. A retry gets the same tokens.
+    /// Granted, with `block` consecutive fencing tokens from `first_token` on. A retry gets the same tokens.
     Granted { first_token: u64, block: u32 },
     /// Granted for as long as the session lasts.
     #[cfg_attr(
@@ -171,7 +195,9 @@ pub(crate) enum Acquired {
     InSession {
         first_token: u64,
         block: u32,
-        /// When the lease began. The engine enforces it in this process, and restarts it with each reply.
+        /// When the lease began.
+        ///
+        /// The servers know only the session. So the engine enforces the lease itself, and restarts it with each reply.
         since: Moment,
         session: Arc<SessionProof>,
         removal: Arc<RemovalNotice>,
@@ -189,7 +215,7 @@ impl Acquired {
     }
 }
 
-/// The reply to a refused acquire.
+/// The reply to an acquire that found the object busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Busy {
     /// The milliseconds left of the current hold; `None` if the key has no expiry.
@@ -201,11 +227,13 @@ pub(crate) struct Busy {
 }
 
 impl Busy {
+    /// The reply for a semaphore whose number of permits is not set.
     pub(crate) const UNSET: Self = Self {
         is_unset: true,
         ..Self::until(None)
     };
 
+    /// A busy reply for a hold that has `time_left` milliseconds left.
     pub(crate) const fn until(time_left: Option<u64>) -> Self {
         Self {
             time_left,
@@ -215,6 +243,7 @@ impl Busy {
     }
 }
 
+/// The reply to a [`Renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewed {
     /// Still held, and renewed.
@@ -223,16 +252,17 @@ pub(crate) enum Renewed {
     Gone,
 }
 
+/// The reply to a [`Release`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Released {
     /// Released. `receivers` subscribers got the signal.
     Freed { receivers: u64 },
     /// This owner does not hold it.
     NotThere,
-    /// This owner no longer holds it, but whether it did until now is unknown.
+    /// The owner does not hold the object, but it is unknown whether this release ended the hold.
     ///
-    /// Either an earlier release may have succeeded with a lost reply, or the nodes of a quorum disagree and the
-    /// deciding ones do not reply.
+    /// An earlier release may have succeeded and lost its reply. Or the nodes of a quorum disagree, and those that
+    /// would decide the majority do not reply.
     Unclear,
 }
 

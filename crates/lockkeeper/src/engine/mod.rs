@@ -1,7 +1,14 @@
-//! The interface to the storage: atomic steps, batched renewal, signals and inspection.
+//! The contract between the services and the stores: the trait [`Engine`], its steps and their replies.
 //!
-//! An engine performs a step once, within a time limit. It returns a reply, or a [`StepError`] that says whether the
-//! step may have run. Retrying, waiting, clean-up and guards belong to the services above.
+//! The services (`service/`) call an engine, and each back end (`backend/`) implements one. An engine performs a step
+//! once, within a timeout. It returns a reply, or a [`StepError`] that says whether the step may have run. It also
+//! delivers signals. Retrying, waiting, clean-up and guards belong to the services, so they are the same for every
+//! store.
+//!
+//! Two terms recur here and in the services:
+//!
+//! - A *target* is the object that a step is about: its kind and its name ([`Target`]).
+//! - A *stamp* is a number that says when the store ran a step. On Redis it is the server's time ([`Answer::stamp`]).
 
 mod failure;
 mod inspection;
@@ -69,16 +76,18 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Starts to open the session that a hold with this lease needs. `None` if there is nothing worth waiting for.
     ///
-    /// Steps must work without this call. A try makes it, because its time limit covers only one request.
+    /// Opening a session takes several requests, but a call such as `try_lock` has time for only one. Such a call
+    /// therefore waits for this future first, with a longer timeout. Steps must also work without this call.
     fn prepare(&self, _lease: Duration) -> Option<BoxFuture<'static, Result<(), StepError>>> {
         None
     }
 
-    /// Performs one step once, within `limit`. An error says whether the step may have run.
+    /// Performs one step once, within `timeout`. An error says whether the step may have run.
     ///
-    /// In the background, an engine that needs several requests for a step may give each of them that time.
+    /// Some engines need several requests for one step. On the background connection, they may give each of those
+    /// requests the whole `timeout`.
     ///
-    /// Dropping the future is safe for the connection, but the step may have been sent. The engine records that
+    /// Dropping the future is safe for the connection, but the step may already have been sent. The engine records that
     /// in the [`InFlightRequests`] of the step.
     fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_>;
 
@@ -89,7 +98,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
     ///
-    /// Each read has `limit`. In the background it may miss the latest changes of other clients, whose signals follow.
+    /// `timeout` applies to each read. A read on the background connection may miss the latest changes of other
+    /// clients. The signals of those changes arrive later, so a subscriber can read again.
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, 1, move |batch| async move {
             let answer = self.perform(connection_kind, Inspect(batch[0].clone()).into(), timeout).await?;
@@ -101,41 +111,46 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         })
     }
 
-    /// Records or looks up processes, within `limit`.
+    /// Stores the description of this process, or looks up those of others, within `timeout`.
     ///
-    /// An engine that stores the process with each hold needs none of this. Its inspections set [`Holder::process`].
-    fn processes(&self, _request: ProcessRequest, _limit: Duration) -> ProcessFuture<'_> {
+    /// An engine that stores the description with each hold can keep this default. Its inspections set
+    /// [`Holder::process`] directly.
+    fn processes(&self, _request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         Box::pin(async { Ok(ProcessList::default()) })
     }
 
     /// Subscribes to a topic of an object. Dropping the last subscription of a topic unsubscribes.
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription;
 
-    /// Says how the engine serves an object. It is asked once for each target.
+    /// Says whether and how the engine supports an object. The services call this once for each target.
     fn support(&self, target: &Target) -> Support {
         Support::of(target.spec)
     }
 
-    /// Checks the store's own rules for a name and a lease, for a call that returns before its first step.
+    /// Checks a name and a lease by the store's own rules, without a request.
+    ///
+    /// A step would report the same error. This check is for a call that returns before its first step is sent.
     fn validate(&self, _name: &Name, _lease: Duration) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Identifies the server that has a name now, if names are spread over servers that can fail alone.
+    /// Identifies the shard that currently stores a name. Always 0 if the store has no shards that can fail separately.
     fn shard_of(&self, _name: &Name) -> u64 {
         0
     }
 
-    /// When the store last replied on behalf of a caller. `None` if each answer to a step is one such reply.
+    /// When a server last replied to a request that was made for a caller.
     ///
-    /// An engine with sessions answers some steps by itself, and needs several replies for others.
+    /// The services use this time to distinguish a slow server from an unreachable one. With `None`, they use the time
+    /// at which the last step returned. That would be wrong for an engine with sessions, which completes some steps
+    /// without a request, and needs several requests for others.
     fn last_reply(&self) -> Option<Moment> {
         None
     }
 
-    /// The attempt to end what the engine keeps on its servers, such as a session. `None` if it keeps nothing.
+    /// Returns a future that removes the engine's own state from its servers, such as a session. `None` if it has none.
     ///
-    /// The future does nothing until it is polled, on the keeper's thread and after the last release.
+    /// The future does nothing until it is polled. The keeper polls it on its own thread, after the last release.
     fn close(&self) -> Option<BoxFuture<'static, ()>> {
         None
     }
@@ -166,7 +181,7 @@ impl dyn Engine {
     }
 }
 
-/// Which connection a step uses.
+/// Which of the engine's connections carries a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionKind {
     /// The connection on the caller's runtime. It carries acquire and unlock without a thread switch.
@@ -175,19 +190,24 @@ pub(crate) enum ConnectionKind {
     Background,
 }
 
-/// A reply, and when its step ran.
+/// The reply to a step, with the times at which the step was sent and ran.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer<R = Reply> {
     pub(crate) reply: R,
-    /// When the answered request was sent, on the deadline clock.
+    /// When the client sent the request that got this reply, by the engine's [`Clock`].
     pub(crate) sent: Moment,
-    /// The step's position in the order of the store, or 0 if the engine has none. Redis uses its time.
+    /// When the step ran, as a position in the store's order of events. 0 if the engine has no such order.
     ///
-    /// The services may compare stamps and give them back to the engine, but never compute with them.
+    /// On Redis it is the server's time. The unit differs between stores, so the services may compare stamps and pass
+    /// them back to the engine, but must never compute with them.
     pub(crate) stamp: u64,
-    /// For a release: how long an [unanswered](Release::unanswered) request may still run. `None` if none can.
+    /// For a release: how much longer an [unanswered](Release::unanswered) request of the owner id may still run.
+    ///
+    /// `None` if no such request can run any more, which makes the release final.
     pub(crate) open_for: Option<Duration>,
-    /// For a release: whether the object is available even if a slow server still has or gets a record of the owner.
+    /// For a release on a quorum: whether a majority of the nodes is certainly free of this owner id.
+    ///
+    /// Others can then acquire the lock, even if a slow node still has the owner's key, or creates it later.
     pub(crate) outvotes_leftovers: bool,
 }
 
@@ -227,7 +247,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    /// The record that the repeats of the step share.
+    /// The record of sent requests, which all retries of the step share. `None` if the step keeps no such record.
     pub(crate) fn requests(&self) -> Option<&Arc<InFlightRequests>> {
         match self {
             Self::Acquire(Acquire { requests, .. }) | Self::Operate(Operation { requests, .. }) => Some(requests),
@@ -236,7 +256,10 @@ impl Step {
         }
     }
 
-    /// Whether a repeat would count twice if the server had forgotten the first request.
+    /// Whether the server must recognise a retry of this step, because running it twice would count twice.
+    ///
+    /// An example is counting down a latch. The server remembers such a step only for a while, so the client must stop
+    /// its retries before the server forgets.
     pub(crate) const fn must_be_recognised(&self) -> bool {
         let Self::Operate(Operation { action, .. }) = self else {
             return false;
@@ -244,7 +267,9 @@ impl Step {
         action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
     }
 
-    /// The lease into which the repeats of the step must fit. [`Duration::MAX`] if it has none.
+    /// The lease that the step requests or renews. [`Duration::MAX`] if it has none.
+    ///
+    /// The timeout of a request grows only up to a fraction of this lease, so that several retries fit into it.
     pub(crate) fn lease(&self) -> Duration {
         let lease = match self {
             Self::Acquire(step) => Some(Duration::from_millis(step.lease)),
@@ -256,14 +281,15 @@ impl Step {
     }
 }
 
-/// A step whose type says what the engine replies.
+/// A step whose Rust type determines the type of its reply, so that callers need not match on [`Reply`].
 pub(crate) trait TypedStep: Into<Step> {
     type Reply;
 
-    /// The typed reply; an error if the engine sent the reply to another step.
+    /// Extracts this step's type of reply. Fails if the engine returned the reply of another kind of step.
     fn reply(reply: Reply) -> Result<Self::Reply, StepError>;
 }
 
+/// Implements `From` and `TypedStep` for each line of the form `StepVariant(type) => ReplyVariant(type)`.
 macro_rules! typed_steps {
     ($($step:ident($typed:ty) => $reply:ident($replied:ty),)*) => {
         $(
@@ -342,6 +368,7 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// The error for a reply that does not match the kind of its step.
     fn to_another_step(&self) -> StepError {
         StepError::possible(Cause::Unreachable(format!(
             "the reply belongs to another step: {self:?}"

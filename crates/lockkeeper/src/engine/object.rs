@@ -1,4 +1,10 @@
-//! What a step is about: the spec of each kind of object, and the [`Target`] that gives it a name.
+//! Describes the objects, so that the same services and engines can handle all kinds of them.
+//!
+//! - An [`ObjectSpec`] lists the properties of one kind of object, such as whether its waiters queue on the server.
+//!   This file has a static spec for each kind.
+//! - [`Support`] says how one engine implements that kind, which may differ from the spec.
+//! - A [`Target`] is one particular object: a spec, a name, and the engine's support. Steps refer to their object by
+//!   it.
 
 use std::any::Any;
 use std::fmt;
@@ -9,11 +15,13 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 
+/// The ordinary mutex, in Redisson's layout.
 pub(crate) static MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::HandOff,
     server_queue: ServerQueue::HandOff,
     ..ObjectSpec::new(ObjectKind::Mutex)
 };
+/// The ordinary mutex in the plain layout, which has no queue on the server.
 pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     layout: Layout::Plain,
     server_queue: ServerQueue::None,
@@ -30,10 +38,12 @@ pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
 };
 /// The mark of a job. The job's lock is an ordinary mutex of the same name.
 pub(crate) static JOB: ObjectSpec = ObjectSpec::new(ObjectKind::Job);
+/// The read side of a read-write lock.
 pub(crate) static READER: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::Apart,
     ..ObjectSpec::new(ObjectKind::RwLock)
 };
+/// The write side of a read-write lock.
 pub(crate) static WRITER: ObjectSpec = ObjectSpec {
     owner_ids: OwnerIds::Writer,
     server_queue: ServerQueue::Intents,
@@ -57,7 +67,7 @@ pub(crate) fn all_specs() -> impl Iterator<Item = &'static ObjectSpec> {
     mutexes.into_iter().chain(locks).chain(others)
 }
 
-/// The mutex in this layout.
+/// The spec of the ordinary mutex in this layout.
 pub(crate) const fn mutex_in(layout: Layout) -> &'static ObjectSpec {
     match layout {
         Layout::Redisson => &MUTEX,
@@ -65,7 +75,9 @@ pub(crate) const fn mutex_in(layout: Layout) -> &'static ObjectSpec {
     }
 }
 
-/// The properties of an object. Code that depends on the kind of object reads them from here.
+/// The properties of one kind of object. Code that depends on the kind reads them from here.
+///
+/// Each spec is a static, and two specs are equal only if they are the same static.
 pub(crate) struct ObjectSpec {
     pub(crate) kind: ObjectKind,
     /// The stored format that the caller chose. Only the engines interpret it.
@@ -111,7 +123,7 @@ impl OwnerIds {
 /// How the callers of one process share an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LocalCallers {
-    /// Each caller has a hold and a queue of its own.
+    /// Each caller has its own hold and its own wait queue, so callers do not wait for each other in the process.
     Apart,
     /// Each caller has its own hold. Waiting callers share one queue, and only its head sends requests.
     Queued,
@@ -127,13 +139,15 @@ pub(crate) enum LocalCallers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerQueue {
     None,
-    /// An intent per waiter, which keeps new callers from overtaking it.
+    /// Each waiting writer stores an *intent*: a record that keeps new callers from overtaking it.
     Intents,
-    /// An entry for each waiter, which has a channel of its own. They are served in order.
+    /// Each waiter has a queue entry and a channel of its own. The server serves the entries in order.
     InOrder,
-    /// An entry for each process that waits. A release hands the lock to the first of them.
+    /// Each waiting process has one queue entry. A release hands the lock off to the first entry.
     HandOff,
-    /// An entry for the head of each wait queue, in the engine's session. The engine watches it and wakes its waiter.
+    /// The first waiter of each wait queue has an entry in the engine's session.
+    ///
+    /// The engine watches the store, and wakes that waiter.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         allow(dead_code, reason = "no engine has sessions")
@@ -153,12 +167,15 @@ impl ObjectSpec {
         }
     }
 
-    /// Whether its grants expire. If not, one can be undone only while the server stores its idempotency key.
+    /// Whether the object's grants expire by themselves.
+    ///
+    /// The permits of a counting semaphore do not. The client can undo such a grant only while the server still stores
+    /// the idempotency key of its acquire.
     pub(crate) fn is_leased(&self) -> bool {
         self.kind != ObjectKind::CountingSemaphore
     }
 
-    /// Whether a process has one hold of it at most.
+    /// Whether a process has at most one hold on the object, as with an ordinary mutex.
     pub(crate) fn has_one_hold(&self) -> bool {
         matches!(self.local_callers, LocalCallers::OneHold | LocalCallers::HandOff)
     }
@@ -168,7 +185,7 @@ impl ObjectSpec {
         self.local_callers != LocalCallers::Apart
     }
 
-    /// Whether other libraries release it without publishing, so that waiters must also poll.
+    /// Whether other libraries release the object without a signal, so that waiters must also poll.
     pub(crate) fn is_silent(&self) -> bool {
         self.layout == Layout::Plain
     }
@@ -184,7 +201,7 @@ impl Eq for ObjectSpec {}
 
 impl Hash for ObjectSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // Not the address, which differs from run to run.
+        // Hashing the address would change the order of hash maps from run to run, and a simulation would not replay.
         self.kind.hash(state);
     }
 }
@@ -204,25 +221,27 @@ impl fmt::Display for ObjectSpec {
     }
 }
 
-/// How an engine serves an object. The services act on this alone, and never ask which engine they have.
+/// How an engine supports one object. The services decide by these fields, and never ask which engine they have.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Support {
-    /// Why the engine cannot store the object, and what to use instead.
-    pub(crate) refusal: Option<&'static str>,
+    /// Why the engine cannot store the object, and what to use instead. `None` if the object is supported.
+    pub(crate) unsupported: Option<&'static str>,
+    /// How this engine records waiters. It replaces the value in the spec.
     pub(crate) server_queue: ServerQueue,
-    /// Whether a release may grant the object to a waiter in that queue, and tell it in a [`Notice`](super::Notice).
+    /// Whether a release may grant the object to a queued waiter, and inform that waiter by a
+    /// [`Notice`](super::Notice).
     ///
-    /// That is impossible if a grant needs a confirmation beyond the server that made it.
+    /// That is impossible if other servers must confirm each grant, such as replicas or the nodes of a quorum.
     pub(crate) hands_off_remotely: bool,
     /// Holds of one group are renewed in one step. Separate steps keep a slow shard from delaying the others.
     pub(crate) renewal_group: u16,
 }
 
 impl Support {
-    /// Everything that the spec asks for.
+    /// Full support: the engine does everything that the spec asks for.
     pub(crate) fn of(spec: &ObjectSpec) -> Self {
         Self {
-            refusal: None,
+            unsupported: None,
             server_queue: spec.server_queue,
             hands_off_remotely: true,
             renewal_group: 0,
@@ -230,12 +249,13 @@ impl Support {
     }
 }
 
-/// One named object.
+/// One particular object: its kind, its name, and how the engine supports it.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) spec: &'static ObjectSpec,
     pub(crate) name: Name,
     pub(crate) support: Support,
+    /// The cache of [`derived`](Self::derived).
     derived: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
@@ -264,7 +284,9 @@ impl Target {
         matches!(self.support.server_queue, ServerQueue::InOrder | ServerQueue::Session)
     }
 
-    /// Whether the server orders the single callers, so that the first waiter of a process can poll for the others.
+    /// Whether each caller has its own entry in an ordered queue on the server, as with a fair mutex on Redis.
+    ///
+    /// The first waiter of a process can then poll for the others (`service/wait_queue/poll_order.rs`).
     pub(crate) fn queues_each_caller(&self) -> bool {
         self.support.server_queue == ServerQueue::InOrder
     }
@@ -279,9 +301,9 @@ impl Target {
         self.support.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
     }
 
-    /// What the engine derives from the name, such as its keys. It is built on first use, and then kept.
+    /// Returns data that the engine derives from the name, such as its keys. The first call builds it with `derive`.
     ///
-    /// A target belongs to one engine, which must always ask for the same type.
+    /// A target belongs to one engine, which must always ask for the same type `T`.
     pub(crate) fn derived<T: Any + Send + Sync>(&self, derive: impl FnOnce() -> T) -> &T {
         let derived = self.derived.get_or_init(|| Box::new(derive()));
         derived.downcast_ref().expect("a target belongs to one engine")

@@ -1,4 +1,8 @@
 //! The operations of semaphores, latches, barriers and jobs, and their results.
+//!
+//! An *operation* is a step that reads or changes an object without acquiring, renewing or releasing it. Counting down
+//! a latch is an example. An [`Operation`] consists of an [`Action`] and its target, and the engine replies with an
+//! [`Outcome`]. `service/operation.rs` sends and retries operations.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,22 +11,24 @@ use super::{InFlightRequests, Target};
 use crate::base::timeouts::RETRY_WINDOW;
 use crate::base::owner::Owner;
 
-/// TTL of an operation's stored result in milliseconds. No duplicate request can arrive later than this.
+/// How long the server stores the result of an operation, in milliseconds.
+///
+/// It is twice as long as the client retries, so no retry can arrive after the server has forgotten the result.
 pub(crate) const IDEMPOTENCY_TTL: u64 = 2 * RETRY_WINDOW.as_secs() * 1_000;
 
-/// Replaces the count in the reply to a waiter: the latch was opened.
+/// The reply to [`Action::AwaitLatch`], instead of a count, if the latch was opened.
 pub(crate) const LATCH_OPENED: i64 = 0;
 
-/// The latch was removed.
+/// Like [`LATCH_OPENED`], if the latch was removed.
 pub(crate) const LATCH_REMOVED: i64 = -1;
 
-/// The latch is gone, but not by one of our steps.
+/// Like [`LATCH_OPENED`], if the latch is gone, but no step of Lockkeeper has ended it.
 pub(crate) const LATCH_GONE: i64 = -2;
 
 /// Replaces the mark in the reply to [`Action::ReadMark`] if the job has none. It is lower than every mark.
 pub(crate) const NO_MARK: i64 = -1;
 
-/// Marks are Unix times in milliseconds below this, which is in the year 5138.
+/// The upper bound of a job's mark, which is a Unix time in milliseconds. The bound is in the year 5138.
 pub(crate) const MARK_LIMIT: i64 = 100_000_000_000_000;
 
 /// The time that a stored mark stands for. `None` if the number is no valid mark.
@@ -42,14 +48,15 @@ pub(crate) enum Action {
     Count,
     /// Returns the count and TTL of a latch, or how it ended (such as [`LATCH_OPENED`]) after `since`.
     ///
-    /// `since` is the version at which the waiter saw it closed, or 0.
+    /// `since` is the version at which the waiter saw the latch closed, or 0. It lets the waiter notice that the latch
+    /// has opened, even if the latch has been set again since.
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
-    /// Adopts and returns the token of a hold that several servers granted.
+    /// Makes one node of a quorum adopt the fencing token that was chosen for a hold. Returns that token.
     ///
-    /// The idempotency key is the owner id, which must hold the lock. `granted_at` is the time of the server that
-    /// chose the token, in microseconds.
+    /// The idempotency key is the owner id, which must hold the lock. `granted_at` is the time of the server that chose
+    /// the token, in microseconds.
     RaiseToken { token: u64, granted_at: u64 },
     /// An operation on a barrier.
     Barrier(BarrierAction),
@@ -57,7 +64,8 @@ pub(crate) enum Action {
     TrySetPermits { permits: u64, life: Option<u64> },
     /// Sets the total of a semaphore with leased permits, including the held ones.
     SetPermits(u64),
-    /// Adds or removes permits. Returns 0 if the semaphore must exist and does not, else 1.
+    /// Adds or removes permits. With `if_there`, a missing semaphore stays missing and the result is 0. Otherwise it is
+    /// 1.
     AddPermits { permits: i64, if_there: bool },
     /// Removes all available permits. Returns their number.
     DrainPermits,
@@ -76,7 +84,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// Whether it only asks for the object's state. Each such call has an idempotency key of its own.
+    /// Whether the action only reads the object's state. Each such call has an idempotency key of its own.
     pub(crate) const fn is_query(self) -> bool {
         matches!(
             self,
@@ -105,16 +113,18 @@ impl Action {
     pub(crate) const fn is_change(self) -> bool {
         match self {
             Self::RaiseToken { .. } | Self::RaiseMark { .. } => false,
-            // A participant's seat already makes its steps idempotent.
+            // The server records each participant under its idempotency key, so it recognises that participant's
+            // retries.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => !self.is_query(),
         }
     }
 }
 
-/// A step other than acquire, renew and release.
+/// A step that reads or changes an object without acquiring, renewing or releasing it.
 ///
-/// The result of a change is stored under its idempotency key. A retry gets that result and changes nothing.
+/// If the action changes something, the server stores its result under the idempotency key. A retry gets that result
+/// and changes nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) target: Arc<Target>,
@@ -142,7 +152,7 @@ pub(crate) enum Outcome {
     Latch {
         count: i64,
         time_left: Option<u64>,
-        /// The waiter's next `since`. Without it, the stamp of the answer is the version.
+        /// The value for `since` in the waiter's next request. With `None`, the waiter uses the stamp of the reply.
         version: Option<u64>,
     },
     /// For a participant of a barrier.
@@ -178,7 +188,10 @@ impl Outcome {
 /// A participant is identified by its idempotency key, which it keeps from its arrival until it leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BarrierAction {
-    /// Joins the current round. The last participant opens it: at once, or with `Open` if it `acts`.
+    /// Joins the current round, which needs `parties` participants.
+    ///
+    /// The last arrival opens the round at once. If that participant has an action to run (`acts`), it opens the round
+    /// later, with `Open`.
     Arrive { parties: u64, lease: u64, acts: bool },
     /// Renews the participant's lease (in milliseconds), and returns the state of its round.
     Heartbeat { lease: u64 },
@@ -195,7 +208,7 @@ pub(crate) enum BarrierAction {
 /// The state of a round, as one participant sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ParticipantState {
-    /// The round is not open yet. The next lease expires in `time_left` milliseconds.
+    /// The round is not open yet. The earliest lease of any participant expires in `time_left` milliseconds.
     Waiting { seat: BarrierSeat, time_left: Option<u64> },
     /// This participant arrived last, and must run its action.
     Acting(BarrierSeat),
@@ -205,10 +218,9 @@ pub(crate) enum ParticipantState {
     Broken,
     /// This step broke the round.
     Left,
-    /// The barrier has this other number of participants.
+    /// The barrier was set up for this number of participants, which differs from the caller's.
     OtherParties(u64),
-    /// The round is full and its action is running, so the caller must arrive again. The next lease expires in
-    /// `time_left` milliseconds.
+    /// The round is full and its action is running, so the caller must arrive again. `time_left` is as in `Waiting`.
     Full { time_left: Option<u64> },
 }
 

@@ -1,4 +1,7 @@
-//! Reads many mutexes, to find the free ones.
+//! Reads many mutexes at once, to find the free ones. Such a read is called a *peek*.
+//!
+//! A peek changes and reserves nothing. It serves callers that want any one of several mutexes (`service/sets/`). The
+//! engines implement `Engine::peek` with [`peek_in_batches`].
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -7,32 +10,38 @@ use futures_util::{FutureExt, StreamExt};
 use super::{Busy, StepError};
 use crate::base::name::Name;
 
-/// The most names of one request.
+/// The most names that one request reads.
 pub(crate) const PEEK_BATCH: usize = 100;
 
-/// The most names that await a reply. The reads overlap, so that a silent shard does not hold up the others.
+/// The most names whose reads are in flight. The reads overlap, so that a silent shard does not delay the others.
 const PEEKS_IN_FLIGHT: usize = 500;
 
-/// The index of each name and what was found there, in the order of the replies. `None` means that it is free.
+/// The results of a peek, in the order of the replies.
+///
+/// Each item has the index of a name, and the state of that mutex. `Ok(None)` means that the mutex is free.
 pub(crate) type Peeks<'a> = BoxStream<'a, (usize, Result<Option<Occupied>, StepError>)>;
 
 /// A mutex that is not free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Occupied {
     pub(crate) busy: Busy,
-    /// A number that changes with the holder. `None` if the engine signals only releases, which says as much.
+    /// A number that changes whenever the mutex gets a new holder.
+    ///
+    /// `None` if the engine signals nothing but releases. The reader can then count those signals instead.
     pub(crate) turn: Option<u64>,
 }
 
 impl Occupied {
-    /// `time_left` is in milliseconds.
+    /// A mutex whose hold has `time_left` milliseconds left.
     pub(crate) fn until(time_left: Option<u64>) -> Self {
         let busy = Busy::until(time_left);
         Self { busy, turn: None }
     }
 }
 
-/// Calls `read` for each batch of `size` names. It returns one result for each of them, or an error for all.
+/// Splits `names` into batches of `size`, and calls `read` for several batches at a time.
+///
+/// `read` returns one result for each name of its batch, or one error for the whole batch.
 pub(crate) fn peek_in_batches<'a, F>(
     names: &'a [Name],
     size: usize,

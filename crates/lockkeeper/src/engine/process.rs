@@ -1,4 +1,8 @@
-//! Requests about the processes of a deployment, for engines that cannot store a description with each hold.
+//! Requests about the processes that use a store, so that an inspection can say who holds a lock.
+//!
+//! Some engines cannot store a description of the process with each hold. There each keeper stores one *process record*
+//! with its host, pid and program. Every owner id contains the id of that record, so a reader can look it up.
+//! `service/processes.rs` sends these requests.
 
 use std::time::Duration;
 
@@ -23,7 +27,9 @@ pub(crate) enum ProcessRequest {
 #[derive(Debug, Default)]
 pub(crate) struct ProcessList {
     pub(crate) records: HashMap<ProcessId, ProcessRecord>,
-    /// Whether the list proves that a [listable](ProcessRecord::is_listable) process outside it is not connected.
+    /// Whether the list has all connected processes.
+    ///
+    /// If so, a [listable](ProcessRecord::is_listable) process that is missing from it is not connected.
     pub(crate) is_complete: bool,
 }
 

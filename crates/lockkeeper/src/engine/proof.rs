@@ -1,4 +1,7 @@
-//! What a client knows about the life of its session, and of the entries in it.
+//! What a client knows about its session on etcd, ZooKeeper or PostgreSQL, and about the entries in it.
+//!
+//! On these stores a hold ends when its session expires, or when another client removes its entry. The engine learns of
+//! both, and shares what it knows with the hold (`service/hold.rs`) through a [`SessionProof`] and a [`RemovalNotice`].
 
 #![cfg_attr(
     not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
@@ -13,15 +16,17 @@ use std::time::Duration;
 use super::RenewalRecord;
 use crate::base::clock::Moment;
 
-/// The proof that the servers keep a session until some time. It limits the deadline of every hold in that session.
+/// Records until when the servers are certain to keep a session. No hold in that session has a later deadline.
 #[derive(Debug)]
 pub(crate) struct SessionProof {
     /// The session timeout that the servers granted.
     pub(crate) timeout: Duration,
-    /// When the client sent the latest sign of life that is known to count.
+    /// When the client sent the latest request that is known to have restarted the session's timeout, in nanoseconds.
     since: AtomicU64,
     is_gone: AtomicBool,
+    /// Set by [`abandon`](Self::abandon).
     is_abandoned: AtomicBool,
+    /// Why the heartbeats are failing, if they are.
     pub(crate) heartbeats: RenewalRecord,
 }
 
@@ -41,14 +46,17 @@ impl SessionProof {
         Moment::from_nanos(self.since.load(Ordering::Acquire))
     }
 
-    /// Records a sign of life that was sent at `sent` and has restarted the timeout.
+    /// Records that a request which was sent at `sent`, such as a heartbeat, has restarted the session's timeout.
     pub(crate) fn confirm(&self, sent: Moment) {
         if !self.is_abandoned.load(Ordering::Acquire) {
             self.since.fetch_max(sent.as_nanos(), Ordering::AcqRel);
         }
     }
 
-    /// Ignores all later signs of life. Like [`confirm`](Self::confirm), it is called on the keeper's thread.
+    /// Makes [`confirm`](Self::confirm) ignore all later heartbeats.
+    ///
+    /// The engine stops maintaining a session whose proof has run out, so a late reply must not revive the proof. Both
+    /// methods are called on the keeper's thread, so they cannot race.
     pub(crate) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Release);
     }
@@ -62,7 +70,7 @@ impl SessionProof {
         self.is_gone.load(Ordering::Acquire)
     }
 
-    /// How long the servers keep the session at least.
+    /// How much longer the servers are certain to keep the session.
     pub(crate) fn time_left(&self, now: Moment) -> Duration {
         if self.is_gone() {
             Duration::ZERO
@@ -80,7 +88,9 @@ impl PartialEq for SessionProof {
 
 impl Eq for SessionProof {}
 
-/// Tells a holder that its entries were removed, without waiting for its next renewal.
+/// Tells a holder that its entries were removed from the store, so that it need not wait for its next renewal.
+///
+/// The engine may send the notice before or after the holder has registered its receiver.
 #[derive(Default)]
 pub(crate) struct RemovalNotice {
     is_sent: AtomicBool,
@@ -93,14 +103,17 @@ impl RemovalNotice {
         self.deliver();
     }
 
-    /// Calls `receiver` at least once after the removal, at once if that is past. Only the first receiver is kept.
+    /// Registers `receiver`, which is called at least once after the removal. Only the first receiver is kept.
+    ///
+    /// If the notice has already been sent, the receiver is called at once.
     pub(crate) fn receive_with(&self, receiver: impl Fn() + Send + Sync + 'static) {
         self.receiver.get_or_init(|| Box::new(receiver));
         self.deliver();
     }
 
     fn deliver(&self) {
-        // Of two threads that meet here, at least one sees the other's write.
+        // `send` and `receive_with` may run at the same time. With this fence, at least one of them sees the other's
+        // write, so the notice is not lost.
         fence(Ordering::SeqCst);
         if let (true, Some(receiver)) = (self.is_sent.load(Ordering::Relaxed), self.receiver.get()) {
             receiver();

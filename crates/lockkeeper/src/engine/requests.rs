@@ -1,4 +1,11 @@
-//! Tracks unanswered requests, to decide when the release of an owner id is final.
+//! Records which requests of an owner id are unanswered, to decide when its release is final.
+//!
+//! A request that was sent cannot be recalled. Suppose that an acquire times out, and the client sends a release to
+//! clean up. The acquire may only be delayed, run after that release, and create a lock that no caller uses. So the
+//! client must know whether any request can still run, and until when.
+//!
+//! The engines record each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs`
+//! reads that record.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
@@ -9,28 +16,33 @@ use crate::base::timeouts::ReplyPace;
 use crate::base::lock;
 use crate::error::Effect;
 
-/// The requests that were sent under one owner id.
+/// A summary of the requests that were sent under one owner id, or for one operation.
 ///
-/// A sent request cannot be recalled. So a release revokes the owner id for good only once no unanswered request can
-/// run any more. The engine reports that in [`Answer::open_for`](super::Answer::open_for).
+/// A release is final only once no unanswered request can run any more. The engine reports that in
+/// [`Answer::open_for`](super::Answer::open_for).
 #[derive(Debug)]
 pub(crate) struct InFlightRequests {
+    /// When the oldest request was sent, in nanoseconds. `u64::MAX` if there is none.
     first_sent: AtomicU64,
+    /// The latest use-by of any request, as a stamp of the store.
     last_stamp: AtomicU64,
+    /// The number of requests whose replies the client is waiting for.
     in_flight: AtomicU32,
     /// The client stopped waiting for the reply to some request.
     abandoned: AtomicBool,
-    /// Some request was granted, but the client rejected the grant.
+    /// The server granted some request, but the client cannot use the grant and must release it.
     to_undo: AtomicBool,
     /// Some request had an effect on the server, or may have.
     touched: AtomicBool,
     /// The owner id is being released, so it must not be granted again.
     is_retired: AtomicBool,
-    /// The last moment at which the current acquire or operation may get a use-by time.
+    /// The last moment at which the engine may send the current acquire or operation.
     ///
-    /// Its time limit cannot ensure that, because tokio's timers stand still while the machine sleeps. Afterwards, the
-    /// server may have forgotten an earlier request, and would run the step again.
+    /// Suppose that the machine is suspended just before a retry is sent. Tokio's timers stand still meanwhile, so the
+    /// request's timeout does not fire, and the retry would get a fresh use-by much later. By then the server may have
+    /// forgotten the earlier request, and would run the step twice. This moment is on the clock that includes suspend.
     pub(crate) send_by: AtomicMoment,
+    /// How long the last request took, which decides the timeout of the next one.
     pub(crate) pace: ReplyPace,
 }
 
@@ -49,14 +61,14 @@ impl InFlightRequests {
         }
     }
 
-    /// Records a request that is about to be sent.
+    /// Records a request that is about to be sent, and that has no use-by.
     ///
-    /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise the request stays open.
+    /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise it counts as a request that may still run.
     pub(crate) fn sending(&self, now: Moment) -> InFlightRequest<'_> {
         self.sending_until(now, u64::MAX)
     }
 
-    /// Like [`sending`](Self::sending), for a request that the store refuses after the stamp `last`.
+    /// Like [`sending`](Self::sending), for a request with a use-by: it has no effect after the stamp `last`.
     pub(crate) fn sending_until(&self, now: Moment, last: u64) -> InFlightRequest<'_> {
         self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
         self.last_stamp.fetch_max(last, Ordering::AcqRel);
@@ -67,9 +79,10 @@ impl InFlightRequests {
         }
     }
 
-    /// Like [`sending_until`](Self::sending_until), for an acquire. Refuses it if the owner id is retired.
+    /// Like [`sending_until`](Self::sending_until), for an acquire. Fails if the owner id is [retired](Self::retire).
     ///
-    /// Another thread may retire the id at the same time. Either that thread finds this request, or this call fails.
+    /// Another thread may retire the id at the same time. The request is therefore recorded before the check. Either
+    /// that thread sees the request, or this call fails.
     pub(crate) fn acquiring(&self, now: Moment, last: u64) -> Result<InFlightRequest<'_>, StepError> {
         let request = self.sending_until(now, last);
         if self.is_retired.load(Ordering::SeqCst) {
@@ -79,7 +92,9 @@ impl InFlightRequests {
         Ok(request)
     }
 
-    /// Resets [`first_sent`](Self::first_sent) if all requests were answered. Call it only if none was granted.
+    /// Resets [`first_sent`](Self::first_sent) if all requests were answered.
+    ///
+    /// A lease counts from `first_sent`, so call this only if none of the requests was granted.
     pub(crate) fn forget_answered(&self) {
         if self.open_until() == 0 {
             self.first_sent.store(u64::MAX, Ordering::Release);
@@ -94,14 +109,17 @@ impl InFlightRequests {
         }
     }
 
-    /// Records a grant that the client rejected, such as an unconfirmed one. The owner id must be revoked.
+    /// Records a grant that the client cannot use, such as one that too few replicas confirmed.
+    ///
+    /// The owner id must then be revoked.
     pub(crate) fn undo(&self) {
         self.to_undo.store(true, Ordering::Release);
     }
 
-    /// Stops all further acquires of the owner id, before its release.
+    /// Forbids all further acquires under this owner id. Call it before the id is released.
     ///
-    /// That release could end a later grant if it runs late, and would miss one if it runs early.
+    /// A later acquire would race with that release. If the release ran last, it would end the new hold. If it ran
+    /// first, the new grant would stay on the server.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
@@ -117,7 +135,7 @@ impl InFlightRequests {
         self.abandoned.load(Ordering::Acquire)
     }
 
-    /// These requests, for [`Release::unanswered`](super::Release::unanswered).
+    /// Returns this record if it [is open](Self::is_open), for [`Release::unanswered`](super::Release::unanswered).
     pub(crate) fn if_open(self: &Arc<Self>) -> Option<Arc<Self>> {
         self.is_open().then(|| Arc::clone(self))
     }
@@ -137,7 +155,7 @@ impl InFlightRequests {
     }
 }
 
-/// One request in flight.
+/// One request in flight. If it is dropped before its reply is recorded, it counts as unanswered for good.
 #[derive(Debug)]
 #[must_use = "a dropped request counts as never answered"]
 pub(crate) struct InFlightRequest<'a> {
@@ -152,7 +170,8 @@ impl InFlightRequest<'_> {
         self.requests.touched.store(true, Ordering::Release);
     }
 
-    /// Records that the server refused the request.
+    /// Records that the request ended with an error, and cannot run later. `effect` says if it may have changed
+    /// something.
     pub(crate) fn refused(mut self, effect: Effect) {
         match effect {
             Effect::None => self.answered = true,
@@ -171,9 +190,9 @@ impl Drop for InFlightRequest<'_> {
     }
 }
 
-/// Why a hold or a session is not being renewed, for the report of its loss.
+/// Remembers why the renewals of a hold or a session are failing, so that the report of its loss can name the cause.
 ///
-/// It has the time at which the first unconfirmed renewal was sent, and the last error since then.
+/// It stores when the first unconfirmed renewal was sent, and the most useful error since then.
 #[derive(Debug, Default)]
 pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
 

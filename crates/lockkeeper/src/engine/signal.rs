@@ -1,4 +1,14 @@
-//! Signals: the subscriptions of this process, and the counters that wake its waiters.
+//! Delivers signals from an engine to the waiters of this process.
+//!
+//! A waiter subscribes to a [`Topic`], such as the releases of one lock, and gets a [`Subscription`]. All subscriptions
+//! to one topic share a [`Channel`]. The engine's [`SignalTable`] keeps these channels, and tells the engine when to
+//! subscribe or unsubscribe on the server.
+//!
+//! A channel counts its signals, and a waiter sleeps until that count changes. There are three kinds of signal:
+//!
+//! - A *message* is something published on the topic, usually a number. A release publishes 0.
+//! - A [`Notice`] is about a remote hand-off. The channel stores it until the dispatcher reads it.
+//! - The subscription has started or stopped working, so the waiter may have missed a message.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,18 +24,21 @@ use crate::base::lock;
 use crate::base::owner::Owner;
 use crate::base::random::HashMap;
 
-/// This process's view of one topic: a rising count of signals.
+/// The signals that this process has received on one topic, as a rising count.
 ///
-/// Read [`count`](Self::count) before sending an attempt, and wait only while it is unchanged. A waiter then never
-/// misses a signal that overtakes the busy reply on another connection.
+/// A waiter reads [`count`](Self::count) before it sends an attempt, and later sleeps only while the count is
+/// unchanged. Replies and signals use different connections, so the signal of a release can arrive before the busy
+/// reply that preceded it. A waiter that read the count after that reply would miss the release.
 #[derive(Debug, Default)]
 pub(crate) struct Channel {
     name: Arc<str>,
+    /// The number of signals of all kinds.
     count: AtomicU64,
+    /// The last message, or `NO_NUMBER`.
     last: AtomicI64,
     messages: AtomicU64,
     zeros: AtomicU64,
-    /// Counts only the signals for waiters that have an entry in the queue of a mutex.
+    /// Like `count`, but without the signals that announce a yield. Queued waiters cannot use a yield.
     for_queue: AtomicU64,
     notices: Mutex<VecDeque<Notice>>,
     live: AtomicBool,
@@ -64,7 +77,8 @@ impl Channel {
 
     /// Takes a snapshot of the signal count, to wait for a change.
     ///
-    /// A waiter `in_queue` has an entry in the queue of a mutex. Signals for outside subscribers do not wake it.
+    /// `in_queue` says that the waiter has an entry in the server's queue for a mutex. The start of a yield does not
+    /// wake such a waiter, because the lock is then left free for clients outside that queue.
     pub(crate) fn seen(&self, in_queue: bool) -> Seen {
         let counter = if in_queue { &self.for_queue } else { &self.count };
         Seen {
@@ -95,7 +109,7 @@ impl Channel {
         self.messages.load(Ordering::Acquire)
     }
 
-    /// Counts the messages that were 0, so that a later message cannot hide one.
+    /// Counts the messages that were 0. A waiter can thus detect a 0 even if a later message has replaced it.
     pub(crate) fn zeros(&self) -> u64 {
         self.zeros.load(Ordering::Acquire)
     }
@@ -114,7 +128,7 @@ impl Channel {
         self.messages.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Wakes only the outside subscribers, for which the lock was left free.
+    /// Records the start of a yield. It wakes only the waiters without a queue entry, for which the lock was left free.
     pub(crate) fn outside_turn(&self) {
         self.note_message(Some(0));
         self.count.fetch_add(1, Ordering::AcqRel);
@@ -180,7 +194,7 @@ impl Channel {
 pub(crate) enum Topic {
     /// The object was released or otherwise changed.
     ///
-    /// `waiter` is set if the server wakes each waiter separately, in order.
+    /// Some objects wake each waiter separately, as a fair mutex does. `waiter` is then the owner id of that waiter.
     Change { waiter: Option<Owner> },
     /// The lock was handed off to this process.
     Handoff { process: Arc<str> },
@@ -191,26 +205,32 @@ impl Topic {
     pub(crate) const CHANGE: Self = Self::Change { waiter: None };
 }
 
-/// What an engine tells a waiter that has an entry in its queue. It only saves a request, so it may be lost.
+/// A message about a remote hand-off, for a waiter that has an entry in the server's queue.
+///
+/// It may be lost, because the waiter's next request gets the same information.
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(PartialEq))]
 pub(crate) enum Notice {
     /// The lock was handed off to this owner.
     Granted(Owner, RemoteGrant),
-    /// The lock is reserved this long for another process, which may not respond. The next waiter retries then.
+    /// The lock was handed off to another process, which has this long to react.
+    ///
+    /// That process may be frozen, so the receiver of this notice should retry after that time.
     RetryAfter(Duration),
 }
 
-/// A grant that the store made without a request, with a short lease.
+/// The grant of a remote hand-off. The store made it during another client's release, with a short provisional lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RemoteGrant {
     pub(crate) first_token: u64,
     pub(crate) block: u32,
-    /// The length of that lease.
+    /// The length of the provisional lease.
     pub(crate) life: Duration,
-    /// The end of that lease, in the engine's own terms.
+    /// When the provisional lease ends, by the store's clock. Only `outlasts` interprets it.
     pub(crate) ends: u64,
-    /// How long the grant outlasts the refusal with this stamp. `None` if a request must confirm the grant.
+    /// Computes how long the grant lasts after the waiter's last busy reply, given the stamp of that reply.
+    ///
+    /// The function returns `None` if the grant looks stale or forged. A request must then confirm it.
     pub(crate) outlasts: fn(&Self, u64) -> Option<Duration>,
 }
 
@@ -225,7 +245,9 @@ pub(crate) struct SignalTable {
 /// A channel with the number of its subscriptions.
 type InUse = (Arc<Channel>, usize);
 
-/// A channel got its first subscription or lost its last. Reported in order, under the table's lock.
+/// A channel got its first subscription or lost its last.
+///
+/// The table reports these changes while it is locked, so the listener gets them in the order in which they happened.
 #[derive(Debug)]
 pub(crate) enum SignalChange {
     First(Arc<Channel>),

@@ -1,10 +1,10 @@
-//! Formatting of the values in error messages.
+//! Helpers that build the parts of the messages of `Error`. Its `#[error]` attributes call them.
 
 use std::time::Duration;
 
 use crate::base::kind::ObjectKind;
 
-/// What is wrong with a semaphore whose number of permits is not set.
+/// The text for a semaphore whose number of permits is not set.
 pub(super) const UNSET: &str = "has no permits; set their number with Semaphore::permits or set_permits";
 
 /// Rounds a duration up to whole milliseconds.
@@ -15,7 +15,7 @@ pub(crate) fn rounded(time: Duration) -> Duration {
     Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000).saturating_add(Duration::from_millis(1))
 }
 
-/// Why a call has timed out.
+/// The end of a timeout's message, which says why the call had to wait.
 pub(super) fn timeout_cause(was_busy: bool, is_unset: bool, held_by: Option<&str>) -> String {
     match held_by {
         _ if is_unset => format!("it {UNSET}"),
@@ -25,12 +25,12 @@ pub(super) fn timeout_cause(was_busy: bool, is_unset: bool, held_by: Option<&str
     }
 }
 
-/// A space and the name in quotes, if there is a name.
+/// Returns a space and the name in quotes, or an empty string if there is no name.
 pub(super) fn quoted(name: Option<&str>) -> String {
     name.map(|name| format!(" \"{name}\"")).unwrap_or_default()
 }
 
-/// The name as it follows the verb `doing`.
+/// Formats the name so that it can follow the verb `doing`, as in `acquiring "a"` or `waiting for "a"`.
 pub(super) fn object_of(doing: &str, name: Option<&str>) -> String {
     let preposition = if doing == "waiting" && name.is_some() {
         " for"
@@ -51,7 +51,10 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
     format!("{article} {noun}")
 }
 
-/// What to do about a key of another kind. It may be a lock that is held, so the caller must share it and not avoid it.
+/// The advice for a key that holds another kind of object.
+///
+/// That key may be a lock that another library holds. So the advice is always about sharing it. A caller that moved to
+/// a different name would no longer exclude that library's holders.
 pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str {
     match (found, wanted) {
         (_, ObjectKind::Job) => {

@@ -1,4 +1,4 @@
-//! Classes of invalid input.
+//! The kinds of input that the client rejects, so that callers can match on them without parsing a message.
 
 use std::fmt;
 
@@ -24,7 +24,8 @@ pub enum InvalidInput {
     Permits,
     /// The URL, or a setting of the keeper.
     Configuration,
-    /// The call itself, because it cannot succeed where it was made. It may be one that would deadlock.
+    /// The call itself, which cannot succeed where it was made. Examples are a call that would deadlock, and a blocking
+    /// call in async code.
     Call,
 }
 

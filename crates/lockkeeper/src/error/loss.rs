@@ -1,4 +1,4 @@
-//! The reasons for losing a hold.
+//! The reasons why a hold can be lost, and their labels in metrics and logs.
 
 use super::Error;
 
@@ -9,7 +9,7 @@ pub enum LossReason {
     /// The deadline passed: a fixed lease expired, or this process was paused and sent no renewal in time.
     #[error("its deadline passed")]
     DeadlinePassed,
-    /// The deadline passed because renewals failed. The error is the last reason.
+    /// The deadline passed because renewals failed. The error is that of the last failed renewal.
     #[error("its renewal failed: {0}")]
     RenewalFailed(Box<Error>),
     /// The server has no record of the hold: it expired, it was released by force, or the server lost its data.
@@ -18,7 +18,7 @@ pub enum LossReason {
     /// The hold reached its [maximum hold time](crate::Mutex::max_hold).
     #[error("its maximum hold time was reached")]
     MaxHoldReached,
-    /// This process was forked from the holder.
+    /// This process is a forked child of the holder. The hold stays with the parent.
     #[error("it belongs to the parent process")]
     Forked,
     /// The keeper was closed.
@@ -29,7 +29,7 @@ pub enum LossReason {
     Resigned,
 }
 
-/// Defines each reason's label, and the list of all labels.
+/// Defines each reason's label and the list of all labels from one table, so that the two cannot disagree.
 macro_rules! labels {
     ($($reason:ident => $label:literal,)*) => {
         impl LossReason {

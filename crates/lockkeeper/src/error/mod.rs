@@ -1,4 +1,8 @@
-//! Typed errors. Each has one meaning, and says whether the call may have taken effect.
+//! The [`Error`] that all public calls return, and the enums in its fields.
+//!
+//! Each variant has one meaning, so that a caller can tell a busy lock from an outage. Each also says whether the call
+//! may have taken effect. Engines report an internal `StepError` instead, which the services convert when a call gives
+//! up.
 
 mod format;
 mod input;
@@ -47,7 +51,7 @@ pub enum Error {
         is_unset: bool,
     },
 
-    /// The call reached its time limit while waiting.
+    /// The call reached its wait timeout.
     ///
     /// The error describes the last known state. A waiter sends few requests, so it may miss an outage that began in
     /// its last seconds. The [guide](crate::guide::choosing#timeouts) has the rules.
@@ -58,10 +62,11 @@ pub enum Error {
         name: String,
         /// How long the call waited.
         waited: Duration,
-        /// Whether the object was the cause: the lock was held, there were too few permits, the latch was closed, or
-        /// the barrier lacked participants. If not, the server was too slow, and the object may have been free.
+        /// Whether the call timed out because the object was busy. That means a held lock, too few permits, a closed
+        /// latch, or missing participants at a barrier. If this is false, the server was too slow, and the object may
+        /// have been free.
         was_busy: bool,
-        /// The holders within the last second of the wait, such as `orders on web-7 (pid 4211) for 31s`.
+        /// Who held the object during the last second of the wait, such as `orders on web-7 (pid 4211) for 31s`.
         ///
         /// `None` if they are [unknown](crate::guide::observing#who-holds-it), as after a wait of less than 100 ms.
         held_by: Option<String>,
@@ -281,7 +286,8 @@ impl Error {
         Self::Invalid { what, detail }
     }
 
-    /// For the program, whose own timeouts end a call.
+    /// Creates an [`Unreachable`](Self::Unreachable) error. Public only for the CLI, which ends some calls with its own
+    /// timeouts.
     #[doc(hidden)]
     #[must_use]
     pub const fn no_reply(doing: &'static str, detail: String, effect: Effect) -> Self {
@@ -293,7 +299,8 @@ impl Error {
         }
     }
 
-    /// Public for the program, which gives up waiting for a release.
+    /// Creates an [`OutcomeUnknown`](Self::OutcomeUnknown) error. Public only for the CLI, which may stop waiting for a
+    /// release.
     #[doc(hidden)]
     pub fn outcome_unknown(detail: impl Into<String>) -> Self {
         let detail = detail.into();
@@ -326,7 +333,8 @@ impl Error {
         }
     }
 
-    /// Whether the call only lost to other callers. A timeout that a slow server has caused does not count.
+    /// Whether the call failed only because the object was busy. A timeout that a slow server has caused does not
+    /// count.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
         matches!(
@@ -357,7 +365,7 @@ impl Error {
         matches!(self, Self::Lost(_))
     }
 
-    /// Whether a retry may succeed without a change to the program or the deployment.
+    /// Whether a retry may succeed without a change to the application or the deployment.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {

@@ -1,4 +1,7 @@
-//! The per-node details of a failed quorum.
+//! The outcome on each node when a request to a quorum of Redis masters gets no majority.
+//!
+//! `Error::NoQuorum` lists these outcomes. The functions here derive from them whether that error is an outage, and
+//! whether a retry may succeed.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,7 +9,7 @@ use std::time::Duration;
 use super::Refusal;
 use crate::base::kind::ObjectKind;
 
-/// The outcome on one node of a request that reached no quorum: its reply, or why there is none.
+/// The reply of one node to a request that got no majority, or the reason why that node has not replied.
 ///
 /// ```
 /// use lockkeeper::{Error, NodeOutcome};
@@ -36,13 +39,14 @@ pub enum NodeOutcome {
     Refused(Refusal, String),
     /// The key on this node holds another kind of object.
     WrongKind(ObjectKind),
-    /// The node restarted and may have lost its data, so it is in quarantine.
+    /// The node restarted and may have lost its data, so it is in *quarantine*: its replies do not count for a while.
     #[non_exhaustive]
     Restarted {
         /// The time until the node counts towards a majority again.
         counts_in: Duration,
     },
-    /// The node performed the request, but too few of its [replicas](crate::guide::failover#replica-confirmation) confirmed it.
+    /// The node performed the request, but too few of its [replicas](crate::guide::failover#replica-confirmation)
+    /// confirmed it.
     #[non_exhaustive]
     Unconfirmed {
         /// The number of replicas that confirmed.
@@ -88,7 +92,7 @@ impl fmt::Display for NodeOutcome {
     }
 }
 
-/// The outcomes on all nodes in one line.
+/// Formats the outcomes of all nodes as one line.
 pub(super) fn joined(nodes: &[(String, NodeOutcome)]) -> String {
     let nodes: Vec<_> = nodes
         .iter()
@@ -97,7 +101,7 @@ pub(super) fn joined(nodes: &[(String, NodeOutcome)]) -> String {
     nodes.join("; ")
 }
 
-/// Whether `needed` nodes may agree on a retry.
+/// Whether a retry may get a majority, because at least `needed` nodes have no permanent error.
 pub(crate) fn may_find_a_quorum(nodes: &[(String, NodeOutcome)], needed: usize) -> bool {
     nodes.iter().filter(|(_, outcome)| outcome.is_transient()).count() >= needed
 }

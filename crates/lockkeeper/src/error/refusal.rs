@@ -1,4 +1,7 @@
-//! Classes of error replies.
+//! The classes of a server's error replies, which are the same for all stores.
+//!
+//! A *refusal* is an error reply. A busy lock is not one. Each back end maps its store's error codes to these classes,
+//! and the services use the class to decide whether to retry.
 
 use std::fmt;
 
@@ -33,14 +36,15 @@ pub enum Refusal {
     TokenExhausted,
     /// A script is missing and this user may not load it (`NOSCRIPT`). An administrator must load it.
     ScriptMissing,
-    /// The keeper has as many holds and waiters as one ZooKeeper session can bear. Renewing and releasing still work.
+    /// The keeper has as many holds and waiters as one ZooKeeper session can safely have. Renewing and releasing still
+    /// work.
     SessionFull,
     /// Any other error.
     Other,
 }
 
 impl Refusal {
-    /// Whether the condition may clear without intervention.
+    /// Whether the cause may go away without an operator's help, so that a retry can succeed.
     #[must_use]
     pub const fn is_transient(self) -> bool {
         matches!(

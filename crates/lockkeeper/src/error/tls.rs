@@ -1,4 +1,4 @@
-//! Classes of TLS failures.
+//! The classes of failed TLS handshakes, which `Error::Tls` reports.
 
 use std::fmt;
 

@@ -1,4 +1,8 @@
-//! Creates the engine for a deployment, and the keeper around it.
+//! Builds a keeper from a URL. These are the steps that all stores share.
+//!
+//! `build` chooses the store by the URL's scheme, and calls that store's function in `redis.rs`, `session.rs` or
+//! `kubernetes.rs`. That function calls `start` to get the keeper's thread, creates its engine, and passes the engine
+//! to `assemble`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +39,7 @@ impl KeeperBuilder {
         }
     }
 
-    /// Chooses the process id, and returns what an engine needs: the keeper's thread and the clock.
+    /// Chooses the keeper's random id and starts its thread. Returns that thread and the clock, which an engine needs.
     pub(super) fn start(&mut self) -> Result<(Executor, Arc<dyn Clock>), Error> {
         self.process = ProcessId::random();
         let clock = self.clock.take().unwrap_or_else(|| Arc::new(SystemClock));
@@ -47,6 +51,7 @@ impl KeeperBuilder {
         Ok((executor, clock))
     }
 
+    /// Creates the keeper around an engine, and starts the task that renews its holds.
     pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_timeout: Duration) -> Keeper {
         self.settings.response_timeout = response_timeout;
         let core = Core::new(self.process, engine, executor, self.settings);
@@ -56,7 +61,7 @@ impl KeeperBuilder {
 }
 
 impl Keeper {
-    /// Waits for the first connection.
+    /// Waits for the first connection, and then stores the record that names this process as a holder.
     pub(crate) fn connected(self) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             self.core.engine.ready().await?;
@@ -96,7 +101,7 @@ mod tests {
     }
 
     #[test(stores)]
-    async fn a_cluster_takes_its_limits_from_its_url() {
+    async fn a_cluster_takes_its_timeouts_from_its_url() {
         let cluster = RedisCluster::start(1, false).await;
         let keeper = Keeper::connect(&format!("{}?response-timeout=1900ms", cluster.url()))
             .await

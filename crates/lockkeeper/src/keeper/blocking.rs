@@ -1,4 +1,6 @@
-//! Connecting, closing and running any call from synchronous code.
+//! The keeper's methods for synchronous code: connecting, closing, and blocking on any other call.
+//!
+//! `object/blocking.rs` has the blocking methods of the locks.
 
 use std::time::Duration;
 

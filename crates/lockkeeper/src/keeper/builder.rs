@@ -1,4 +1,6 @@
-//! Configuring and connecting a keeper.
+//! The builder of a keeper, with the setters for all settings that are not part of the URL.
+//!
+//! `assembly.rs` turns the builder and a URL into a keeper.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,16 +34,21 @@ pub struct KeeperBuilder {
     pub(super) clock: Option<Arc<dyn Clock>>,
     password: Option<Credentials>,
     credentials: Option<Arc<CredentialsSource>>,
-    /// Chosen when connecting, because a builder can be cloned.
+    /// The keeper's random id. It is chosen only when the keeper is built, so that the clones of a builder get
+    /// different ids.
     pub(super) process: ProcessId,
 }
 
 impl KeeperBuilder {
     /// Sets how long a call retries an unreachable server. The default is 10 seconds.
     ///
-    /// It applies to calls that have no [wait limit](crate::Mutex::max_wait) of their own. A silence counts from the
-    /// server's last reply to any call of this keeper, so a call outlasts a server that is only busy. A wait at a
-    /// latch or a barrier also fails if twelve of its requests in a row time out while others are answered.
+    /// It applies to calls that have no [wait timeout](crate::Mutex::max_wait) of their own. The time counts from the
+    /// server's last reply to *any* request of this keeper. So a call keeps retrying while the server is only
+    /// overloaded, and still replies to others.
+    ///
+    /// There is a bound for that case too. If the requests of an operation keep timing out while others get replies,
+    /// the operation fails 30 seconds after the first such timeout. That includes a wait at a latch, or at a barrier.
+    /// The [guide](crate::guide::choosing#timeouts) has all the rules.
     pub const fn unreachable_after(mut self, timeout: Duration) -> Self {
         self.settings.unreachable_after = timeout;
         self
@@ -71,12 +78,13 @@ impl KeeperBuilder {
 
     /// Limits how long this process may hand a mutex off among its own callers.
     ///
-    /// After `time` or after `handoffs` local hand-offs, other processes get their turn. The defaults are 1.5 ms and
-    /// 4000. A larger budget is faster on a contended name, but less fair. `time` is capped at one second, because more
-    /// would only starve other processes.
+    /// After `time` or after `handoffs` local hand-offs, other processes get their turn. The defaults are 1.5 ms
+    /// and 4000. These two values are the *hand-off budget*. A larger budget is faster on a contended name, but less
+    /// fair. `time` is capped at one second, because more would only starve other processes.
     ///
-    /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default. On etcd and ZooKeeper,
-    /// it serves at most 64 callers, and on PostgreSQL at most 1,024. With a budget of zero, every unlock releases the
+    /// Each hand-off needs a new fencing token, and a grant reserves only a limited number of them. So one grant allows
+    /// at most one hand-off per microsecond of `time`, which is about 1500 by default. On etcd and ZooKeeper, one grant
+    /// serves at most 64 callers, and on PostgreSQL at most 1,024. With a budget of zero, every unlock releases the
     /// lock on the server.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {
@@ -88,9 +96,10 @@ impl KeeperBuilder {
 
     /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of a silent waiter.
     ///
-    /// A crashed process delays the waiters behind it by about this time. A stalled one may also be handed the lock,
-    /// for a third of its lease. If that exceeds three grace periods, its waiters decline the hand-off and send one
-    /// more request instead.
+    /// A crashed process delays the waiters behind it by about this time. A process that is stalled but still connected
+    /// may also be handed the lock, and then blocks the others for a third of its lease. To bound that delay, a waiter
+    /// accepts no hand-off if a third of its lease exceeds three grace periods. It acquires the lock with one more
+    /// request instead.
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
@@ -105,7 +114,8 @@ impl KeeperBuilder {
         self
     }
 
-    /// Replaces the system clock in tests. A [`ManualClock`](crate::ManualClock) works only with [`embedded`](Self::embedded).
+    /// Replaces the system clock in tests. A [`ManualClock`](crate::ManualClock) works only with
+    /// [`embedded`](Self::embedded).
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
@@ -117,7 +127,8 @@ impl KeeperBuilder {
     /// zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
     /// [guide](crate::guide::cancellation#process-exit) says which thread waits.
     ///
-    /// A dropped [`Candidacy`](crate::Candidacy) first gives its work time to stop, so its margin is added to the limit.
+    /// A dropped [`Candidacy`](crate::Candidacy) first gives its work time to stop, so its margin is added to this
+    /// timeout.
     pub fn flush_timeout(mut self, timeout: Duration) -> Self {
         self.settings.flush_timeout = timeout.min(Duration::from_secs(60 * 60));
         self
@@ -191,7 +202,7 @@ impl KeeperBuilder {
         self
     }
 
-    /// Overrides the credentials of the URL.
+    /// Copies the builder's password or credentials function into `options`, where they override the URL's password.
     pub(super) fn add_credentials(&self, options: &mut ConnectOptions) {
         if let Some(fixed) = &self.password {
             options.login.password = Some(fixed.password.clone());

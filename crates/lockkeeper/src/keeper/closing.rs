@@ -1,4 +1,11 @@
-//! Closing a keeper.
+//! The orderly shutdown of a keeper, which releases everything that it has on the server.
+//!
+//! Closing has four steps, because each needs the one before it to be done:
+//!
+//! 1. Reject new calls.
+//! 2. Wait for finished jobs to write their marks.
+//! 3. Release all holds, and leave all queues and barriers.
+//! 4. End the sessions, or remove the record that names this process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +26,7 @@ pub struct CloseReport {
     pub freed: Vec<String>,
     /// The names whose release was not confirmed in time. They expire with their leases or their session.
     pub unconfirmed: Vec<String>,
-    /// Whether the time limit was reached with requests still unanswered. Anything left on the server, such as a queue
+    /// Whether the timeout was reached with requests still unanswered. Anything left on the server, such as a queue
     /// entry, expires by itself.
     pub timed_out: bool,
 }
@@ -28,7 +35,7 @@ impl Keeper {
     /// Waits until no work started by [`carry`](crate::Mutex::carry) is running.
     ///
     /// An HTTP server's graceful shutdown does not wait for the work of clients that have disconnected. Call this after
-    /// the server has stopped, and before [`close`](Self::close). It has no time limit, and does not reject new work.
+    /// the server has stopped, and before [`close`](Self::close). It has no timeout, and does not reject new work.
     ///
     /// # Cancelling
     /// The work continues.
@@ -50,13 +57,16 @@ impl Keeper {
     /// Releases all holds, waits for confirmation, and rejects further calls.
     ///
     /// Waiting calls fail with [`Error::Closed`](crate::Error::Closed). Live guards become lost with
-    /// [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed). If the server does not reply, this waits for up to ten seconds, even if only a
-    /// queue entry is left to remove. Use [`close_within`](Self::close_within) for another limit.
+    /// [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed). If the server does not reply, this waits for up
+    /// to ten seconds, even if only a queue entry is left to remove. Use [`close_within`](Self::close_within) for
+    /// another timeout.
     ///
-    /// A [job](crate::Job) whose work has succeeded is recorded first, which may take half of that time. At the end, the
-    /// keeper removes its process record and ends any sessions. The marks of jobs, latches and semaphores stay.
+    /// If the work of a [job](crate::Job) has just succeeded, its mark is written before its lock is released. That may
+    /// take up to half of the timeout. At the end, the keeper removes its process record and ends any sessions.
+    /// Latches, semaphores and the marks of jobs stay on the server.
     ///
-    /// The loss cancels carried work. To let it finish, call [`wait_for_carried`](Self::wait_for_carried) first.
+    /// Work that was started by [`carry`](crate::Mutex::carry) loses its lock, and is cancelled. To let it finish, call
+    /// [`wait_for_carried`](Self::wait_for_carried) first.
     ///
     /// # Cancelling
     /// The keeper is closed anyway, and the releases continue in the background.
@@ -73,7 +83,7 @@ impl Keeper {
         self.close_within(Duration::from_secs(10)).await
     }
 
-    /// Like [`close`](Self::close), but returns within `limit` even if the server does not reply.
+    /// Like [`close`](Self::close), but returns within `timeout` even if the server does not reply.
     ///
     /// # Cancelling
     /// Same as [`close`](Self::close).
@@ -97,8 +107,9 @@ impl Keeper {
             let core = &self.core;
             let deadline = core.clock_now().plus(timeout);
             core.mark_closed();
-            // If the lock of a finished job were released before its mark is written, a waiter would run it again.
-            // Half of the time is kept for the releases.
+            // First wait for the marks of finished jobs. If such a job's lock were released before its mark is written,
+            // a waiting replica would run the job again. This wait gets half of the time, and leaves the rest for the
+            // releases. If the caller is cancelled during the wait, the releases start at once.
             let if_cancelled = OnDrop::new(|| drop(ClosingQueue::close_all(core)));
             let half_time = core.clock_now().plus(timeout / 2);
             core.timeout_at(half_time, core.recordings.settled()).await;
@@ -107,7 +118,8 @@ impl Keeper {
             let left = core.leave_server().map(|closed| {
                 let shared = Arc::clone(core);
                 let mut closing = closing.clone();
-                // This task outlasts the call. The releases go first, because they need the sessions.
+                // Leave the server in a task, which goes on if this call times out or is cancelled. The task waits for
+                // the releases first, because they need the sessions that it ends.
                 task::run_on(core.executor.handle(), async move {
                     settled(&shared, &mut closing).await;
                     closed.await;
@@ -120,7 +132,8 @@ impl Keeper {
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
             // The caller has chosen how long to wait, so the exit of the process must not wait again.
             core.flush.give_up();
-            // A name can have several queues, and is freed only if none of them is unconfirmed.
+            // A name can have several queues, such as one for readers and one for writers. It counts as freed only if
+            // none of them has an unconfirmed release.
             let mut outcomes = BTreeMap::new();
             for queue in &closing {
                 let outcome = outcomes.entry(queue.name()).or_insert(ReleaseOutcome::NothingHeld);

@@ -1,4 +1,8 @@
-//! Embedded keepers, and the virtual time in which they run.
+//! Creates embedded keepers, which keep their locks in the process instead of on a server.
+//!
+//! Tests run such a keeper in *virtual time*: a manual clock or tokio's paused clock, which can jump far ahead at once.
+//! A jump must not expire a lock whose renewal was due on the way. So an embedded keeper has no renewal task. It
+//! registers its renewals with the engine, which runs each one at its due time before it moves on to the new time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +73,8 @@ impl Keeper {
     fn on_embedded(engine: Arc<EmbeddedEngine>, mut settings: Settings) -> Self {
         let manual_clock = ManualClock::of(&**engine.clock());
         if manual_clock.is_some() {
-            // A test does not know of these pauses, so it would not advance the clock past them.
+            // Turn off the short internal pauses, such as the yield. A manual clock moves only when the test advances
+            // it. The test does not know of these pauses, so a waiter would stay in one forever.
             (settings.yield_time, settings.expiry_delay_ms) = (Duration::ZERO, 0);
             engine.disable_timed_turns();
         }
@@ -93,7 +98,7 @@ impl Keeper {
     }
 }
 
-/// The time of the embedded engine. It follows a manual clock, or else tokio's, which may be paused.
+/// The time source of an embedded keeper. It follows a manual clock, or else tokio's, which may be paused.
 #[derive(Debug)]
 struct VirtualTime {
     engine: Arc<EmbeddedEngine>,

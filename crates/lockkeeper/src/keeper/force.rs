@@ -1,4 +1,7 @@
 //! Forced releases, for operators who know that a holder is no longer working.
+//!
+//! The caller gives only a name, but each kind of object has its own release step. So each call first inspects the
+//! name, and then sends the step for the kind that it has found. No request is retried.
 
 use std::sync::Arc;
 
@@ -15,6 +18,7 @@ use crate::engine::{
 use crate::error::Error;
 use crate::service::operation::ask_once;
 
+/// How an error message names the action.
 const DOING: &str = "freeing by force";
 
 /// The number of permits that are released concurrently, each by its own request.
@@ -24,8 +28,8 @@ impl Keeper {
     /// Ends all holds of the object `name`, and wakes its waiters.
     ///
     /// Returns whether it was held. This works for every kind of object [with holders](ObjectKind::has_holders). On
-    /// Redis, one call releases at most 10,000 permits. A value that may be application data is refused, such as an
-    /// arbitrary string without an expiry. If it is a hand-written lock, pass it to
+    /// Redis, one call releases at most 10,000 permits. The call rejects a key that may hold application data, such as
+    /// an arbitrary string without an expiry. If that key is a hand-written lock, release it with
     /// [`force_unlock_holder`](Self::force_unlock_holder).
     ///
     /// If the name has no holder but the [mark](Inspection::mark) of a job, the call clears that mark and returns
@@ -39,7 +43,7 @@ impl Keeper {
     /// - [`Error::WrongKind`] if the key holds anything else. It is unchanged.
     /// - [`Error::Invalid`] for the name, before any request is sent.
     /// - [`Error::Unreachable`] or [`Error::Refused`] if a request failed.
-    /// - [`Error::OutcomeUnknown`] if a lost reply leaves open whether this call released a permit.
+    /// - [`Error::OutcomeUnknown`] if a reply was lost, so that it is unknown whether this call released a permit.
     ///
     /// # Cancelling
     /// Some or all of the holds may have ended.
@@ -64,7 +68,8 @@ impl Keeper {
     /// The warning at [`force_unlock`](Self::force_unlock) applies here too.
     ///
     /// # Errors
-    /// - [`Error::OutcomeUnknown`] if the hold has ended, but a lost reply leaves open whether this call ended it.
+    /// - [`Error::OutcomeUnknown`] if the hold has ended, but a reply was lost, so that it is unknown whether this call
+    ///   ended it.
     /// - [`Error::Invalid`] for the name, before any request is sent.
     /// - [`Error::Unreachable`] or [`Error::Refused`] if a request failed.
     ///
@@ -102,19 +107,22 @@ impl Keeper {
                 return Err(Error::WrongKind { name, wanted, found });
             }
             let target = match self.target_of(&name, spec_of(&found, true)) {
-                // A free name counts as a mutex, which Kubernetes does not have.
+                // `spec_of` treats a free name as a mutex, which Kubernetes does not support. There is nothing to
+                // release then, so this is no error.
                 Err(Error::Unsupported { .. }) if found.kind.is_none() => return Ok(false),
                 target => target?,
             };
             tracing::warn!(%name, kind = %target.spec.kind, "freeing an object by force");
-            // The scripts release permits one by one. A session's holder that loses one permit releases its others
-            // itself, so there one step ends them all.
+            // On Redis, each permit needs a release of its own. On a store with sessions, a holder that loses one
+            // permit releases its other permits by itself. So there a single step ends all holds.
             if target.spec == &SEMAPHORE && !target.is_in_session() {
                 return self.end_permits(&target, &found).await;
             }
-            // The writer goes first, because it may downgrade meanwhile.
+            // For a read-write lock, end the writer first and the readers second. In the other order, a writer that
+            // downgrades in between would escape both steps.
             let was_held = self.end_holds(&target).await?;
-            // The readers that waited for this writer may be holders by now.
+            // If the inspection found only a writer, and that writer was ended, stop here. Any readers that hold the
+            // lock by now were waiting for that writer, and must keep their new holds.
             let is_done = was_held && found.holders.iter().all(|holder| holder.writes);
             if target.spec != &WRITER || is_done {
                 return Ok(was_held);
@@ -146,6 +154,7 @@ impl Keeper {
         Ok(target)
     }
 
+    /// Releases each permit that the inspection has listed. Returns whether any was still held.
     async fn end_permits(&self, target: &Arc<Target>, found: &Inspection) -> Result<bool, Error> {
         let ids = found
             .holders

@@ -1,4 +1,7 @@
-//! Inspecting one name.
+//! Reads who holds a name and who waits for it, for operators and their tools.
+//!
+//! The engine returns owner ids. A second step looks up the process behind each id, so that the result can name its
+//! host, pid and program. `scan.rs` and `force.rs` build on this module.
 
 use futures_util::future::BoxFuture;
 
@@ -12,8 +15,9 @@ use crate::service::operation::ask_once;
 impl Keeper {
     /// Reads the state of any kind of object, without changing it.
     ///
-    /// Each [`Holder`] comes with its process and the age of its hold, and each waiter with its process, as far as
-    /// they are [known](crate::guide::observing#who-holds-it).
+    /// The result has the process of each [`Holder`] and each waiter, and the age of each hold, as far as these are
+    /// [known](crate::guide::observing#who-holds-it). The call makes a single attempt, and does not retry a failed
+    /// request.
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`].
@@ -31,10 +35,10 @@ impl Keeper {
         self.inspect_name(name).await
     }
 
-    /// Finds out whether the holders in fresh inspections are still connected.
+    /// Finds out whether the holders in these inspections are still connected. The inspections should be recent.
     ///
     /// The result is in [`Process::connected`](crate::Process::connected). The call cannot fail: without permission or
-    /// a reply, that field stays `None`. Each of its two rounds of requests takes at most the response limit.
+    /// a reply, that field stays `None`. Each of its two rounds of requests takes at most the response timeout.
     ///
     /// **Connected does not mean working, and not connected does not mean dead.** A hung process stays connected. A
     /// process that is cut off from the server may work until its deadline.

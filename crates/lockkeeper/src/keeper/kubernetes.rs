@@ -1,4 +1,4 @@
-//! Creates a keeper on Kubernetes.
+//! Creates a keeper on Kubernetes, for `assembly.rs` and the doctor.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use crate::backend::kubernetes::http::HttpTransport;
 use crate::error::Error;
 
 impl KeeperBuilder {
-    /// Returns the keeper and its engine.
+    /// Creates the keeper without connecting. It also returns the engine, through which the doctor sends its own
+    /// requests.
     pub(crate) fn build_on_kubernetes(
         mut self,
         mut config: KubernetesConfig,

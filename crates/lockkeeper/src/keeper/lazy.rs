@@ -1,4 +1,5 @@
-//! Keepers that start before their servers.
+//! `connect_lazy`, which creates a keeper without waiting for its server. A service can then start while the server is
+//! down.
 
 use std::sync::{Arc, Weak};
 
@@ -14,8 +15,8 @@ impl Keeper {
     /// no runtime.
     ///
     /// Until the server replies, the keeper behaves as in any other outage. A lock call retries within its
-    /// [time limit](crate::Mutex::max_wait), and then fails as [unreachable](Error::is_unreachable). A wrong password or an
-    /// untrusted certificate is also reported by the calls. The keeper logs a warning if its first attempt fails.
+    /// [wait timeout](crate::Mutex::max_wait), and then fails as [unreachable](Error::is_unreachable). A wrong password
+    /// or an untrusted certificate is also reported by the calls. The keeper logs a warning if its first attempt fails.
     ///
     /// # Errors
     /// - [`Error::Invalid`] if the URL or a TLS file is invalid.
@@ -55,8 +56,8 @@ impl KeeperBuilder {
 
 /// Tries to connect until it succeeds, an error is permanent, or the keeper ends.
 ///
-/// Calls connect by themselves. This task only runs the engine's start-up checks, and logs problems before the first
-/// call meets them.
+/// The keeper works without this task, because each call connects if it has to. The task only runs the engine's
+/// start-up checks, so that a problem such as a wrong password is logged before the first call fails.
 async fn connect_in_background(core: &Weak<Core>) {
     // The task must not keep the keeper alive.
     let open_engine = || {

@@ -1,4 +1,13 @@
-//! The client. Its methods that create objects are defined next to those objects.
+//! The [`Keeper`], which is the client that users create, and its builder.
+//!
+//! A keeper is a cheap reference to a `Core` (`service/mod.rs`), which has the engine, the wait queues and the
+//! settings. This folder covers three things:
+//!
+//! - Creating a keeper. `builder.rs` collects the settings, and `assembly.rs` chooses the store from the URL.
+//! - Closing it, in `closing.rs`.
+//! - The calls for operators, which work on any kind of object: `inspection.rs`, `scan.rs`, `force.rs` and `stats.rs`.
+//!
+//! The methods that create handles, such as `Keeper::mutex`, are defined in `object/` next to each handle.
 
 mod assembly;
 mod blocking;
@@ -50,8 +59,9 @@ pub use url::StoreUrl;
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
-    /// The embedded engine, which other keepers may share.
+    /// The engine of an embedded keeper, so that `embedded_peer` can create another keeper on it. `None` on a server.
     embedded: Option<Arc<EmbeddedEngine>>,
+    /// Makes the thread that drops the last clone wait for the releases that are still being sent.
     _flush: Arc<FlushOnDrop>,
     /// Optimistic updates, which need a single Redis master.
     #[cfg(feature = "redis")]
@@ -69,7 +79,7 @@ impl Keeper {
     /// - etcd and ZooKeeper: `etcd://host1,host2,host3/path`, `zookeeper://host1,host2,host3/path`
     /// - [Kubernetes](crate::guide::kubernetes), for elections only: `kubernetes://` in a pod
     ///
-    /// The [guide](crate::guide::choosing#connecting) has the full syntax and the parameters, such as time limits and
+    /// The [guide](crate::guide::choosing#connecting) has the full syntax and the parameters, such as timeouts and
     /// certificates. [`KeeperBuilder`] sets how the client behaves.
     ///
     /// A service that may start before its server uses [`connect_lazy`](Self::connect_lazy).
@@ -104,7 +114,7 @@ impl Keeper {
         }
     }
 
-    /// The number of requests that this keeper has sent, for the demo and the tests.
+    /// The number of requests that this keeper has sent. Public only for the demo and the tests.
     #[doc(hidden)]
     #[must_use]
     pub fn round_trips(&self) -> u64 {

@@ -1,4 +1,7 @@
-//! What only a keeper on Redis has: its engines, its scripts and optimistic updates.
+//! Creates a keeper on Redis, and defines the keeper's methods that exist only there.
+//!
+//! Those methods load the Lua scripts, connect with the settings of a `redis::Client`, and give access to optimistic
+//! updates.
 
 use std::sync::Arc;
 
@@ -17,7 +20,8 @@ impl Keeper {
     ///
     /// These keys are the application's own, so the URL's `prefix` does not apply to them.
     ///
-    /// Returns `None` on a cluster, a quorum, etcd, ZooKeeper or the embedded engine.
+    /// This needs a single Redis master, with or without Sentinel. It returns `None` on a cluster, a quorum and all
+    /// other stores.
     #[must_use]
     pub fn optimistic(&self) -> Option<Updates> {
         self.optimistic.clone()
@@ -71,7 +75,8 @@ impl KeeperBuilder {
             .map(PerServer)
     }
 
-    /// Adds the builder's settings to each node, and checks the result.
+    /// Gives each node of the deployment the builder's credentials and the keeper's id, and validates the node's
+    /// options.
     pub(crate) fn redis_deployment(&self, mut deployment: Deployment) -> Result<Deployment, Error> {
         for node in deployment.nodes() {
             self.add_credentials(&mut node.options);
@@ -81,12 +86,13 @@ impl KeeperBuilder {
         Ok(deployment)
     }
 
+    /// Creates the keeper with the engine for this kind of deployment, without waiting for any server.
     pub(super) fn build_on_redis(mut self, deployment: Deployment) -> Result<Keeper, Error> {
         let (executor, clock) = self.start()?;
         let mut deployment = self.redis_deployment(deployment)?;
         self.settings.prefix = deployment.prefix();
-        let limits = deployment.nodes().iter().map(|node| node.options.response_timeout);
-        let (response_timeout, runtime) = (limits.max().unwrap_or_default(), executor.handle().clone());
+        let timeouts = deployment.nodes().iter().map(|node| node.options.response_timeout);
+        let (response_timeout, runtime) = (timeouts.max().unwrap_or_default(), executor.handle().clone());
         let servers: Vec<_> = deployment.nodes().iter().map(|node| node.server()).collect();
         self.settings.servers = servers.join(",");
         let mut optimistic = None;

@@ -1,4 +1,7 @@
-//! Listing the locks and synchronizers whose names match a pattern.
+//! Lists the locks and synchronizers whose names match a pattern.
+//!
+//! A scan alternates between two steps. It asks the engine for a page of names, and then inspects those names in
+//! batches. The inspection shows which of them are objects, and the scan skips all others.
 
 use std::collections::VecDeque;
 
@@ -23,10 +26,13 @@ pub struct Scan {
     keeper: Keeper,
     /// Matches stored names, so it starts with the keeper's prefix.
     pattern: Pattern,
-    /// `None` after the last page.
+    /// The position of the next page of names, or `None` after the last page.
     cursor: Option<Cursor>,
+    /// The names that are listed, but not inspected yet.
     names: VecDeque<Name>,
+    /// The objects that are inspected, but not returned yet.
     found: VecDeque<Inspection>,
+    /// All names so far. The engine may list a name more than once.
     seen: HashSet<Name>,
 }
 
@@ -100,9 +106,10 @@ impl Keeper {
 impl Scan {
     /// Sets whether the scan also lists [foreign](Inspection::is_foreign) strings on Redis. By default it does not.
     ///
-    /// A string with an expiry, at most 128 bytes and no whitespace is then a mutex in the plain layout, and so is one
-    /// of 20 random bytes. An integer without an expiry is an [`ObjectKind::Number`]. Cache entries and counters look
-    /// the same, so choose a pattern that excludes them. Call this before [`next`](Self::next).
+    /// The scan then reports a string as a mutex in the plain layout if it has an expiry, and looks like another
+    /// library's owner id. Such an id has at most 128 bytes and no whitespace, or is 20 random bytes. An integer
+    /// without an expiry is an [`ObjectKind::Number`]. Cache entries and counters look the same, so choose a pattern
+    /// that excludes them. Call this before [`next`](Self::next).
     ///
     /// ```
     /// let keeper = lockkeeper::Keeper::embedded();

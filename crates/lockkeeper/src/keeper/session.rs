@@ -1,4 +1,7 @@
-//! Creates a keeper on etcd, ZooKeeper or PostgreSQL.
+//! Creates a keeper on etcd, ZooKeeper or PostgreSQL, for `assembly.rs` and the doctor.
+//!
+//! All three stores use the same `SessionEngine`. They differ in its `Ensemble`, which is the client for the store's
+//! servers.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use crate::backend::session::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::Clock;
 use crate::error::Error;
 
-/// A keeper, its engine, and the servers of that.
+/// A keeper, with its engine and that engine's ensemble. The doctor uses the last two to query the servers directly.
 type SessionKeeper<E> = (Keeper, Arc<SessionEngine>, Arc<E>);
 
 impl KeeperBuilder {

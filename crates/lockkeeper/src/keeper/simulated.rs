@@ -1,4 +1,7 @@
-//! Keepers for the simulation, which have no thread of their own.
+//! Creates keepers for the simulation tests (`simulation/`).
+//!
+//! Such a keeper has no thread of its own. Its background work runs on the test's runtime, so that a seed replays a
+//! test exactly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +15,10 @@ use crate::engine::Engine;
 use crate::service::executor::Executor;
 
 impl KeeperBuilder {
-    /// Creates a keeper as for a server, but on `runtime`. It uses `clock` unless the builder has one.
+    /// Creates a keeper as for a real server, but with its background work on `runtime`.
+    ///
+    /// The function `engine` builds the simulated engine. The keeper uses `clock`, unless the builder has a clock of
+    /// its own.
     pub(crate) fn simulated(
         mut self,
         address: &str,
@@ -27,7 +33,7 @@ impl KeeperBuilder {
         self.assemble(engine, Executor::shared(runtime.clone()), response_timeout)
     }
 
-    /// What [`record_process`](Self::record_process) has set.
+    /// The value that was set with [`record_process`](Self::record_process).
     #[cfg(any(feature = "etcd", feature = "kubernetes"))]
     pub(crate) const fn records_process(&self) -> bool {
         self.settings.records_process

@@ -1,4 +1,4 @@
-//! A keeper's numbers as a plain struct.
+//! A keeper's counters as a plain struct, for applications that install no metrics recorder.
 
 use super::Keeper;
 use crate::service::meters::Counted;
@@ -21,7 +21,7 @@ pub struct Stats {
     pub acquired: u64,
     /// The calls that failed with [`Busy`](crate::Error::Busy).
     pub busy: u64,
-    /// The calls that reached their time limit or ran out of attempts.
+    /// The calls that reached their wait timeout or ran out of attempts.
     pub timed_out: u64,
     /// The calls that failed with a server or network error.
     pub failed: u64,
@@ -36,7 +36,9 @@ pub struct Stats {
 }
 
 impl Keeper {
-    /// Takes the latest transient error of any request. Public for the CLI, which explains a wait before it ends.
+    /// Returns the latest transient error of any request, and clears it.
+    ///
+    /// Public only for the CLI, which uses it to say why a call is still waiting.
     #[doc(hidden)]
     #[must_use]
     pub fn take_last_failure(&self) -> Option<crate::Error> {
@@ -44,7 +46,7 @@ impl Keeper {
         Some(failure.into_nameless_error("waiting"))
     }
 
-    /// Returns the numbers of this keeper and its clones, without a metrics recorder.
+    /// Returns the counters of this keeper and its clones. This needs no metrics recorder.
     ///
     /// This sends no request, but visits every name in use. The numbers are read one after another, so they may
     /// disagree slightly while calls are running.

@@ -1,4 +1,6 @@
-//! A validated URL that can be shown without its passwords.
+//! [`StoreUrl`], a validated URL that is safe to log because it hides its passwords.
+//!
+//! The back ends do the parsing. This type only calls the parser of the URL's store, and keeps the text.
 
 use std::fmt;
 use std::time::Duration;
@@ -57,7 +59,7 @@ impl StoreUrl {
         })
     }
 
-    /// Sets the program name of the holders, unless the URL has a `client-name`. Only the program uses this.
+    /// Sets the program name of the holders, unless the URL has a `client-name`. Public only for the CLI.
     ///
     /// ```
     /// let url = lockkeeper::StoreUrl::parse("redis://cache")?.or_client_name("backup");
@@ -137,15 +139,15 @@ mod tests {
     }
 
     #[test]
-    fn a_url_whose_password_could_be_shown_is_refused() {
+    fn a_url_whose_password_could_be_shown_is_rejected() {
         for url in [
             "canary",
             "redis://:can/ary@host",
             "redis://u:1?ary@host",
             "redis://host?pass=canary",
         ] {
-            let refusal = StoreUrl::parse(url).unwrap_err().to_string();
-            assert!(!refusal.contains("ary"), "{refusal}");
+            let message = StoreUrl::parse(url).unwrap_err().to_string();
+            assert!(!message.contains("ary"), "{message}");
         }
     }
 }

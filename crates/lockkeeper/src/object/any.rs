@@ -1,4 +1,6 @@
-//! Any free one of several mutexes.
+//! The handle that acquires any one of several mutexes.
+//!
+//! This file validates the list of names. `service/sets/any.rs` finds a free name and acquires it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +21,9 @@ use crate::service::wait_queue::WaitQueue;
 /// The maximum number of names. A waiting keeper has a subscription for each.
 const MAX_NAMES: usize = 4_096;
 
-/// Any free one of up to 4,096 mutexes, such as a worker id, a GPU or a test database.
+/// A handle that acquires any one of up to 4,096 mutexes, whichever is free.
+///
+/// Use it to pick one of several equal resources, such as a worker id, a GPU or a test database.
 ///
 /// Each name is the ordinary [`Mutex`](crate::Mutex) of that name, with its promises and its token. The guard's
 /// [`name`](MutexGuard::name) says which one the caller got. If it only matters how many callers work at once, use a
@@ -41,10 +45,11 @@ const MAX_NAMES: usize = 4_096;
 /// names share these reads and subscriptions. On PostgreSQL behind a pooler, no notification arrives, so the keeper
 /// polls up to 2,000 names a second instead.
 ///
-/// A timer finds the name of a crashed holder. It reads at most 200 more names a second, so with 1,024 names it can be
-/// five seconds late.
+/// A crashed holder sends no signal, so the keeper also reads the names again on a timer. The timer reads at most 200
+/// names a second. With 1,024 names, it can thus find an expired lock five seconds late.
 ///
-/// Waiters are not ordered. Each is in the queue of one name, and moves to another if only that one changes hands.
+/// Waiters are served in no particular order. Each waits in the queue of one name. If that name keeps its holder while
+/// another name passes from holder to holder, the waiter moves to the queue of the other name.
 #[derive(Clone)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct AnyMutex {
@@ -70,6 +75,7 @@ impl Keeper {
     }
 }
 
+/// Returns the wait queue of each name. Rejects invalid and duplicate names, an empty list and too many names.
 fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Result<Arc<[Arc<WaitQueue>]>, Error> {
     let (mut queues, mut seen) = (Vec::new(), HashSet::default());
     for name in names {
@@ -96,7 +102,7 @@ fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Resul
 impl AnyMutex {
     lease_options!();
 
-    /// Sets the time limit for acquiring, as [`Mutex::max_wait`](crate::Mutex::max_wait) does.
+    /// Sets the wait timeout, as [`Mutex::max_wait`](crate::Mutex::max_wait) does.
     pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -104,7 +110,8 @@ impl AnyMutex {
 
     /// Sets how the mutexes are stored, as [`Mutex::layout`](crate::Mutex::layout) does.
     ///
-    /// Other libraries announce no release in the plain layout, so only the timer finds a name that they have freed.
+    /// In the plain layout, other libraries publish no message when they release. So only the keeper's timer finds a
+    /// name that they have freed.
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queues) = &mut self.queues {
             *queues = queues.iter().map(|queue| sibling(queue, mutex_in(layout))).collect();
@@ -116,23 +123,26 @@ impl AnyMutex {
     ///
     /// # Errors
     /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Invalid`] is also returned for no names, too many,
-    /// or a repeated one. If some names could not be read at the time limit, their error replaces [`Error::TimedOut`].
+    /// or a duplicate. If the wait timeout is reached while reads of some names are failing, the call returns the error
+    /// of those reads instead of [`Error::TimedOut`].
     ///
     /// # Cancelling
-    /// The caller stops waiting. A late grant is released in the background.
+    /// The caller stops waiting. If the server grants the request anyway, the keeper releases the grant in the
+    /// background.
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
         self.acquire(WaitTimeout::of_wait(self.options.wait)).await
     }
 
     /// Acquires one of the mutexes that is free now.
     ///
-    /// That can take several requests, each with its own response limit. The first attempt that fails ends the call.
+    /// Finding a free one can take several requests, each with its own response timeout. The first attempt that fails
+    /// ends the call.
     ///
     /// # Errors
     /// [`Error::Busy`] if each name was found held, and the other errors of [`lock`](Self::lock).
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
+    /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         self.acquire(WaitTimeout::Try).await
     }

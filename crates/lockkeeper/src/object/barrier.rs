@@ -1,4 +1,7 @@
-//! The cyclic barrier.
+//! The handle of the barrier, at which a fixed number of participants wait for each other.
+//!
+//! A barrier can be used many times, and each use is a *round*. This file validates the options, and runs the user's
+//! action. `service/barrier.rs` sends a participant's requests and heartbeats in the background.
 
 use std::time::Duration;
 
@@ -21,7 +24,7 @@ const MAX_PARTIES: u32 = 10_000;
 ///
 /// # What it promises
 /// A round opens for all participants once `parties` of them have arrived. The barrier is **broken** if a participant
-/// leaves early: it reaches its [wait limit](Self::max_wait), its future is dropped, its action fails, or its process
+/// leaves early: it reaches its [wait timeout](Self::max_wait), its future is dropped, its action fails, or its process
 /// dies and its [lease](Self::lease) expires. All current and later participants then get [`Error::BarrierBroken`] at
 /// once, until [`reset`](Self::reset) is called.
 ///
@@ -32,13 +35,14 @@ const MAX_PARTIES: u32 = 10_000;
 /// to a replica that had not received an arrival, the round is broken.
 ///
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. On **PostgreSQL**, it survives
-/// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed participant breaks the barrier after its
-/// [lease](crate::guide::consensus#sessions). So does one that loses its session before the reply to its arrival. If
-/// that arrival had opened the round, the round has no leader, and the next one breaks.
+/// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed participant
+/// breaks the barrier after its [lease](crate::guide::consensus#sessions). A participant also breaks it if its session
+/// is lost before the reply to its arrival. If that arrival was the last one and has opened the round, no participant
+/// of that round is the [leader](BarrierRound::is_leader), and the next round breaks.
 ///
-/// A broken barrier expires after an hour without use, and an intact one a minute after the leases of its last
-/// round. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute after the round, or with the session of the
-/// keeper that used it last.
+/// An unused barrier is removed from the server. A broken one expires after an hour without use. An intact one expires
+/// a minute after the leases of its last round. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute after
+/// the round, or with the session of the keeper that used it last.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -118,9 +122,9 @@ impl Barrier {
         self
     }
 
-    /// Sets the time limit of [`wait`](Self::wait) and [`wait_with`](Self::wait_with).
+    /// Sets the wait timeout of [`wait`](Self::wait) and [`wait_with`](Self::wait_with).
     ///
-    /// By default there is no limit. Zero means one attempt, which succeeds only for the last participant.
+    /// By default there is none. Zero means one attempt, which succeeds only for the last participant.
     ///
     /// A participant that times out breaks the barrier.
     pub const fn max_wait(mut self, timeout: Duration) -> Self {
@@ -132,16 +136,22 @@ impl Barrier {
     ///
     /// # Errors
     /// - [`Error::BarrierBroken`] if the barrier is or becomes broken.
-    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached. This breaks the barrier.
+    /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached. This breaks the barrier.
     /// - [`Error::Invalid`] for the name, the lease or the number of participants, also if that number differs from
     ///   the current round's.
-    /// - [`Error::Unreachable`] if the limit is reached and the server does not confirm within 250 ms that the
-    ///   participant has left. Without a limit, it is returned after the server has been silent for
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). With any limit, it is
-    ///   returned if an arrival that was sent stays unanswered for 30 seconds. The outcome is then
-    ///   unknown: the round may have opened for the others. Otherwise it breaks when the server learns that the
-    ///   participant has left, or when its lease expires.
+    /// - [`Error::Unreachable`] if the server does not reply; see below.
     /// - [`Error::WrongKind`], [`Error::Refused`] or [`Error::Closed`].
+    ///
+    /// The call fails as unreachable in these cases:
+    ///
+    /// - The wait timeout is reached, and the server does not confirm within 250 ms that the participant has left.
+    /// - There is no wait timeout, and the server has been silent for
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - The arrival was sent, and has had no reply for 30 seconds. This applies even with a longer wait timeout.
+    /// - The participant's requests have kept timing out for 30 seconds, while the keeper's other requests got replies.
+    ///
+    /// The outcome is then unknown, because the round may have opened for the others. If it has not, it breaks when the
+    /// server learns that the participant has left, or when the participant's lease expires.
     ///
     /// # Cancelling
     /// The participant leaves. This breaks the barrier unless all had arrived.
@@ -164,8 +174,8 @@ impl Barrier {
     /// All participants should pass the same action. A caller that arrives while it runs joins the next round.
     ///
     /// If the action fails or panics, or its process dies, the barrier breaks. If the barrier breaks while the action
-    /// runs, the action is cancelled. The action's duration counts towards the limits of the other participants, but
-    /// not towards its own caller's.
+    /// runs, the action is cancelled. The action's duration counts towards the wait timeouts of the other participants,
+    /// but not towards that of the participant that runs it.
     ///
     /// # Errors
     /// The errors of [`wait`](Self::wait), converted to the action's error type. The participant that ran the action
@@ -191,7 +201,8 @@ impl Barrier {
             BarrierEvent::Acting(_) => {
                 tokio::select! {
                     biased;
-                    // The action must not go on in a round that has ended.
+                    // If the round ends while the action runs, for example because the barrier breaks, cancel the
+                    // action.
                     end = participant.end() => return Ok(self.round(end?)),
                     acted = action() => acted?,
                 }
@@ -248,11 +259,13 @@ impl Barrier {
         self.parties
     }
 
+    /// Starts to take part in a round. `acts` says whether this participant has an action to run if it arrives last.
     #[inline]
     fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
         let queue = self.queue.get()?;
         let lease = Lease::renewed(self.lease).terms(None)?;
         queue.core.check(&queue.target)?;
+        // In the virtual time of tests, reading the clock first runs the renewals that are due.
         queue.core.now();
         let has_timeout = self.timeout.is_some();
         Ok(BarrierParticipant::arrive(queue, self.parties, lease, acts, has_timeout))

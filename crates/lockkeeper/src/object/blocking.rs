@@ -1,4 +1,7 @@
-//! Locking from synchronous code, where each thread is one [`Scope`].
+//! The `blocking_` methods of mutexes and read-write locks, for code without an async runtime.
+//!
+//! Each method blocks its thread on the future of the async method (`service/parking.rs`). These locks are also
+//! re-entrant, because each thread has a [`Scope`] of its own that lists the thread's holds.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -17,14 +20,15 @@ use crate::service::parking::{block_on, block_on_with};
 use crate::service::wait_queue::GuardInner;
 
 thread_local! {
+    /// The holds that this thread can re-enter.
     static THREAD_SCOPE: Scope = const { Scope::new() };
 }
 
-/// A guard of synchronous code, from [`Mutex::blocking_lock`] or the like. It dereferences to the wrapped guard.
+/// The guard that [`Mutex::blocking_lock`] and the other blocking methods return. It dereferences to the wrapped guard.
 ///
-/// Its thread can lock the same lock again, while other threads wait. A thread cannot be cancelled, so long work should
-/// check the guard's [`state`](MutexGuard::state). The guard cannot be sent to another thread, unless you convert it
-/// with [`into_async`](Self::into_async):
+/// The thread that has the guard can acquire the same lock again, while other threads wait. A thread cannot be
+/// cancelled, so long work should check the guard's [`state`](MutexGuard::state). The guard cannot be sent to another
+/// thread, unless you convert it with [`into_async`](Self::into_async):
 ///
 /// ```compile_fail
 /// let guard = lockkeeper::Keeper::embedded().mutex("lock:a").blocking_lock().unwrap();
@@ -33,8 +37,9 @@ thread_local! {
 #[must_use = "the lock is released at once if the guard is unused"]
 pub struct BlockingGuard<G = MutexGuard> {
     guard: G,
-    /// The inside of `guard`, which keeps it alive.
+    /// The hold of `guard`, for the methods that work with any guard type `G`. It stays alive as long as `guard` does.
     inner: Weak<GuardInner>,
+    /// Makes the type `!Send`. If the guard moved to another thread, this thread could still re-enter its lock.
     _of_this_thread: PhantomData<*const ()>,
 }
 
@@ -127,7 +132,8 @@ impl<G> BlockingGuard<G> {
         }
     }
 
-    /// Shares this thread's hold, or else blocks until the lock is acquired.
+    /// Re-enters the lock if this thread holds it, and otherwise blocks on an acquire. `wrap` builds the guard of type
+    /// `G`.
     fn enter(wanted: WantedLock<'_>, request: MakeRequest, wrap: fn(Arc<GuardInner>) -> G) -> Result<Self, Error> {
         let inner = THREAD_SCOPE.with(|scope| match scope.reenter(wanted)? {
             Some(inner) => Ok(inner),

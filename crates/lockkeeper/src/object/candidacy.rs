@@ -1,4 +1,14 @@
-//! A standing candidacy: a task that keeps campaigning, and the handle that says whether it leads.
+//! A candidate that campaigns again and again, for services that keep running whether they lead or not.
+//!
+//! A candidacy has two parts, which share a `Campaign`:
+//!
+//! - A background task acquires the election through its wait queue, and keeps the guard. When the term is lost, the
+//!   task campaigns again.
+//! - The [`Candidacy`] handles read the current term. They give the user's work only a view of it, never the guard.
+//!
+//! Resigning takes two steps, so that two leaders never work at once. First the views report the term as lost, which
+//! tells the work to stop. The task releases the term on the server only when all views are dropped, or the margin has
+//! passed.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -45,12 +55,14 @@ const CAMPAIGN_PAUSE: Duration = Duration::from_secs(1);
 #[must_use = "the candidate resigns at once if the candidacy is unused"]
 pub struct Candidacy {
     campaign: Arc<Campaign>,
+    /// Shared by the handles but not by the task, so it is dropped with the last handle.
     _resignation: Arc<ResignOnDrop>,
-    /// What this clone's `changed` has returned last.
+    /// The term that `changed` last returned on this clone.
     reported_term: Option<Token>,
 }
 
 impl Candidacy {
+    /// Spawns the task that campaigns, and returns the first handle.
     #[inline]
     pub(super) fn start(queue: &Arc<WaitQueue>, request: Request) -> Self {
         let campaign = Arc::new(Campaign {
@@ -60,7 +72,8 @@ impl Candidacy {
             withdrawn: SetOnce::new(),
         });
         let (running, dropped) = (Arc::clone(&campaign), Arc::clone(&campaign));
-        // The runtime of an embedded keeper may end before the task does.
+        // An embedded keeper runs this task on the user's runtime, which may shut down and drop the task. The handles
+        // must then still learn that the candidacy has ended, or `resign` would wait forever.
         let ended = OnDrop::new(move || {
             dropped.end();
             drop(dropped.update(|state| (state.term.take(), state.unflushed.take())));
@@ -80,9 +93,9 @@ impl Candidacy {
 
     /// Whether this candidate leads now. It sends no request.
     ///
-    /// Each call compares the term's deadline with the local clock. So the answer is right even if the runtime was
-    /// blocked or the process was paused. The term can still end right after the call, so send the
-    /// [`term`](Self::term) with each write.
+    /// Each call compares the term's deadline with the local clock. So the result is right even if the runtime was
+    /// blocked or the process was paused. The term can still end right after the call, so send the [`term`](Self::term)
+    /// with each write.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.hold().is_some()
@@ -96,8 +109,9 @@ impl Candidacy {
 
     /// A view of the current term, for work that must stop with it. `None` unless this candidate leads now.
     ///
-    /// Its [`lost`](HoldHandle::lost) completes however the term ends, also by a resignation. Keep the view until
-    /// the work has stopped, because a [resignation](Self::resign) waits for that.
+    /// The view's [`lost`](HoldHandle::lost) completes whenever the term ends, even by a resignation. Keep the view
+    /// until the work has stopped. A [resignation](Self::resign) waits for all views to be dropped before it releases
+    /// the term.
     #[must_use]
     pub fn hold(&self) -> Option<HoldHandle> {
         let hold = {
@@ -107,7 +121,8 @@ impl Candidacy {
         (!matches!(hold.state(), HoldState::Lost(_))).then_some(hold)
     }
 
-    /// The owner id of `term`, unless that term has been released. It is enough to end the term, so keep it out of logs.
+    /// The owner id of `term`, unless that term has been released. The id is enough to end the term, so keep it out of
+    /// logs.
     #[must_use]
     pub fn owner(&self, term: Token) -> Option<String> {
         let state = lock(&self.campaign.state);
@@ -115,14 +130,16 @@ impl Candidacy {
         (guard.token == term).then(|| guard.hold.owner().as_str().to_owned())
     }
 
-    /// Waits until [`term`](Self::term) differs from what this clone has returned last, and returns it.
+    /// Waits until the [`term`](Self::term) changes, and returns the new value.
     ///
-    /// The first call waits until the candidate leads. A clone starts from what its original has returned last.
+    /// Each clone remembers the value that this method last returned, and waits for a different one. So the first call
+    /// waits until the candidate leads. A new clone starts with the remembered value of its original.
     ///
     /// Like a watch channel, it yields only the latest state, so one term may follow another without a `None`.
     ///
     /// # Errors
-    /// Only if the candidacy has ended, and after the end of its last term was reported. An outage is no error.
+    /// The call fails only once the candidacy has ended, and an earlier call has reported the end of its last term. An
+    /// outage is not an error.
     /// - [`Error::Closed`] if the keeper is closed.
     /// - [`Error::Lost`] with [`LossReason::Resigned`] if a clone has resigned.
     ///
@@ -136,8 +153,8 @@ impl Candidacy {
 
     /// Waits until a campaign fails, and returns the error. The candidacy goes on.
     ///
-    /// An error that is not [retryable](Error::is_retryable), such as a missing permission, repeats until its cause is
-    /// repaired. If the candidacy has ended, the result is the error of [`changed`](Self::changed).
+    /// An error that is not [retryable](Error::is_retryable), such as a missing permission, recurs until its cause is
+    /// fixed. If the candidacy has ended, the result is the error of [`changed`](Self::changed).
     ///
     /// # Cancelling
     /// Nothing is missed. The latest error is kept until one clone takes it, or until a term begins.
@@ -154,9 +171,10 @@ impl Candidacy {
     /// latest. The candidacy does not know of work without such a view, so stop that before you resign.
     ///
     /// # Errors
-    /// The candidacy has ended anyway.
+    /// The candidacy ends even if the call fails.
     /// - If the candidate leads, the errors of [`MutexGuard::unlock`](crate::MutexGuard::unlock).
-    /// - Otherwise [`Error::OutcomeUnknown`] if it has not left the server's queue within the response limit.
+    /// - Otherwise [`Error::OutcomeUnknown`] if the candidate has not left the server's queue within the response
+    ///   timeout.
     ///
     /// # Cancelling
     /// The resignation continues in the background.
@@ -186,25 +204,32 @@ impl Drop for ResignOnDrop {
     }
 }
 
-/// What the handles share with the task.
+/// The state that the handles share with the background task.
 struct Campaign {
     queue: Arc<WaitQueue>,
     state: Mutex<CampaignState>,
+    /// Wakes the handles and the task when the state changes, or when a term is lost.
     changed: Notify,
-    /// The result of the resignation.
+    /// The result of the resignation. It is set when the task ends.
     withdrawn: SetOnce<Result<(), Error>>,
 }
 
-/// Dropping a guard or reading its state can wake other tasks, so neither happens while this is locked.
+/// The mutable part of a [`Campaign`].
+///
+/// Never drop a guard or read a hold's state while this is locked. Both can wake other tasks, and a waker can run any
+/// code.
 #[derive(Default)]
 struct CampaignState {
     term: Option<OwnTerm>,
+    /// The error of the latest failed campaign, until `next_error` takes it or a term begins.
     error: Option<Error>,
+    /// Whether the candidate has resigned or the keeper was closed. No new term begins after that.
     has_ended: bool,
     /// Keeps the process from exiting before the task has withdrawn.
     unflushed: Option<Unflushed>,
 }
 
+/// A term that this candidate has won, and has not released yet.
 struct OwnTerm {
     guard: Arc<GuardInner>,
     hold: HoldHandle,
@@ -213,13 +238,14 @@ struct OwnTerm {
 }
 
 impl Campaign {
+    /// Changes the state, and wakes all who wait for a change.
     fn update<T>(&self, change: impl FnOnce(&mut CampaignState) -> T) -> T {
         let result = change(&mut lock(&self.state));
         self.changed.notify_waiters();
         result
     }
 
-    /// Waits until `check` has a result. Fails if the candidacy has ended without one.
+    /// Waits until `check` returns `Some`. Fails if the candidacy ends first.
     async fn wait_for<T>(&self, check: impl Fn() -> Option<T>) -> Result<T, Error> {
         loop {
             let changed = self.changed.notified();
@@ -232,7 +258,7 @@ impl Campaign {
         }
     }
 
-    /// Ends the current term for its work, and makes the task resign.
+    /// Starts the resignation: reports the current term as lost to its views, and wakes the task that will release it.
     fn end(&self) {
         let hold = {
             let mut state = lock(&self.state);
@@ -246,22 +272,27 @@ impl Campaign {
         self.changed.notify_waiters();
     }
 
+    /// The background task. It campaigns until the candidacy ends, and then releases the term or leaves the server's
+    /// queue.
     async fn run(&self, request: &Request) -> Result<(), Error> {
         let (core, name) = (&self.queue.core, &self.queue.target.name);
         tokio::select! {
             biased;
+            // This check never succeeds, so the wait ends only with the candidacy.
             _ = self.wait_for(|| None::<()>) => {}
             () = self.keep_campaigning(request) => {}
         }
         self.end();
         let term = self.update(|state| state.term.take());
         if let Some(OwnTerm { guard, hold, unused }) = term {
+            // Give the leader's work time to stop, before another candidate can take over.
             let end_of_margin = core.clock_now().plus(hold.margin());
             drop(hold);
             let _ = core.timeout_at(end_of_margin, unused).await;
             match guard.loss() {
                 None => return guard.unlock().await.map(drop),
-                // The keeper releases the hold, and reports that. A second release could overtake it.
+                // The closing keeper releases this hold itself, and lists it in its report. Dropping the guard would
+                // send a second release, which could overtake the keeper's.
                 Some(LossReason::KeeperClosed) => drop(guard.forget()),
                 Some(_) => drop(guard),
             }
@@ -272,7 +303,7 @@ impl Campaign {
             .ok_or_else(|| Error::outcome_unknown(format!("the withdrawal from \"{name}\" was not confirmed in time")))
     }
 
-    /// Returns when the keeper is closed.
+    /// Campaigns, leads and campaigns again, with a pause after each term or error. Returns when the keeper is closed.
     async fn keep_campaigning(&self, request: &Request) {
         let name = &self.queue.target.name;
         let mut pauses = Backoff::between(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE);
@@ -297,6 +328,7 @@ impl Campaign {
         }
     }
 
+    /// Makes a new term visible to the handles, and waits until it ends.
     async fn lead(&self, guard: Arc<GuardInner>) {
         let core = &self.queue.core;
         let (in_use, unused) = oneshot::channel();
@@ -311,11 +343,13 @@ impl Campaign {
                 (state.term, state.error) = (term.take(), None);
             }
         });
+        // `term` is still `Some` only if the candidacy has ended meanwhile. Dropping it then releases the term.
         drop(term);
         let reason = hold.lost().await;
         self.changed.notify_waiters();
         if !matches!(reason, LossReason::KeeperClosed | LossReason::Resigned) {
-            // The key may still exist, and must stay while the leader's work stops.
+            // The term may still exist on the server, and dropping the guard would release it. Wait for the margin
+            // first, so that the leader's work can stop before another candidate takes over.
             core.timeout_at(core.clock_now().plus(hold.margin()), core.closes())
                 .await;
             drop(self.update(|state| state.term.take()));

@@ -1,4 +1,8 @@
-//! Leader election: campaigning, and reading or observing the leader.
+//! The handle of a leader election, with which a client campaigns, reads the leader or observes it.
+//!
+//! An election works like a mutex whose holder is the leader. So a campaign goes through a wait queue, and returns a
+//! `MutexGuard`. Each period of leadership is a *term*, and the guard's fencing token is the number of that term.
+//! `candidacy.rs` builds on this, and campaigns for one term after another.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,19 +41,19 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// write, and the resource should reject terms lower than the highest it has seen.
 ///
 /// If the leader resigns, the next one takes over at once. If it crashes, the next one takes over when the lease
-/// expires (30 seconds by default). A candidate that misses the message retries after about 30 seconds. After a
-/// **failover** to a replica that had not received the term, a second leader can be elected before the first one
-/// notices.
+/// expires (30 seconds by default). A candidate that misses the signal of a resignation retries after about 30 seconds.
+/// After a **failover** to a replica that had not received the term, a second leader can be elected before the first
+/// one notices.
 ///
 /// The waiting candidates of one process form a queue. Redis keeps no order between processes.
 ///
-/// On Redis and PostgreSQL, only Lockkeeper clients can take part. An election and a lock cannot share a name:
-/// whichever is second fails with [`Error::WrongKind`].
+/// On Redis and PostgreSQL, only Lockkeeper clients can take part. An election and a lock cannot share a name: while
+/// one of them holds the name, calls of the other fail with [`Error::WrongKind`].
 ///
 /// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members. The candidates of
 /// `etcdctl elect`, Go's `concurrency` package and Curator take part too. On **PostgreSQL**, a term survives a restart,
-/// and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, processes are served in arrival order, and a crashed leader
-/// is replaced after its [lease](crate::guide::consensus#sessions).
+/// and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, processes are served in arrival
+/// order, and a crashed leader is replaced after its [lease](crate::guide::consensus#sessions).
 ///
 /// On [**Kubernetes**](crate::guide::kubernetes), the election is a `Lease` object, which Go's client-go can share. A
 /// term survives a restart of the API server. Names are restricted there, and a lease is at least three seconds long.
@@ -110,7 +114,7 @@ impl Election {
 
     /// Starts to campaign in the background, for one term after another, and returns at once.
     ///
-    /// The [wait limit](Self::max_wait) does not apply. [`Candidacy`] has an example.
+    /// The [wait timeout](Self::max_wait) does not apply. [`Candidacy`] has an example.
     ///
     /// # Errors
     /// [`Error::Invalid`] for the name, the candidate or the lease, [`Error::Unsupported`] on a quorum, and
@@ -128,9 +132,10 @@ impl Election {
     /// Waits until this candidate is the leader. To resign, release the guard.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
-    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
+    ///   zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
+    ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] for the name, the candidate or the lease, before any request is sent.
@@ -189,6 +194,7 @@ impl Election {
         Box::pin(async move { Ok(MutexGuard(self.checked_queue()?.acquire(&request).await?)) })
     }
 
+    /// Returns the wait queue, after checking the length of the candidate string.
     fn checked_queue(&self) -> Result<&Arc<WaitQueue>, Error> {
         let candidate = self.options.candidate.as_deref().unwrap_or_default();
         Error::check_length(InvalidInput::Candidate, candidate, MAX_CANDIDATE_BYTES)?;
@@ -260,8 +266,8 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 /// On etcd and ZooKeeper, a watch reports the changes. On PostgreSQL the observer also polls, so a change can be
 /// reported about a second late. On all three, a crash is reported when the leader's session expires.
 ///
-/// On Kubernetes, a watch reports the changes, and without the permission for it the observer polls each second. A crash
-/// is reported when the observer has seen no renewal for a whole lease.
+/// On Kubernetes, a watch reports the changes, and without the permission for it the observer polls each second. A
+/// crash is reported when the observer has seen no renewal for a whole lease.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -305,7 +311,8 @@ impl Observation {
         Box::pin(async move {
             let (watch, queue) = self.watch.as_mut().map_err(|error| error.clone())?;
             loop {
-                // Read the signal count before the request, so that a message that overtakes the reply is not missed.
+                // Read the signal counts before sending the request. A signal that arrives before the reply then still
+                // ends the pause below.
                 let heard = watch.signal_counts();
                 let seen = current_term(queue).await?;
                 let owner = seen.as_ref().map(|seen| seen.owner.clone());

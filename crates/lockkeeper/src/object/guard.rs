@@ -1,4 +1,7 @@
-//! What all guards have in common: their state, extending and releasing.
+//! The code behind the methods of all guards: reading the state, extending and releasing.
+//!
+//! Most guards wrap one hold, but the guard of a multi lock wraps several. The trait [`Holds`] hides that difference,
+//! and calls each hold a *part*. `guard_methods.rs` defines the public methods on top of this module.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +14,12 @@ use crate::object::hold_handle::{HoldHandle, remaining, worst};
 use crate::service::hold::{HoldState, Unlocked};
 use crate::service::wait_queue::GuardInner;
 
-/// The inside of a guard: one hold, or those of a multi lock.
+/// The holds that a guard wraps: a single one, or one for each member of a multi lock.
 pub(super) trait Holds: Send + Sync + 'static {
-    /// There is at least one.
+    /// Returns the holds. The list is never empty.
     fn parts(&self) -> &[Arc<GuardInner>];
 
-    /// Releases all parts. If the future is dropped, that continues in the background.
+    /// Releases all parts. If the future is dropped, the releases continue in the background.
     fn release(self) -> impl Future<Output = Result<Unlocked, Error>> + Send;
 
     fn worst_state(&self) -> HoldState {
@@ -43,7 +46,7 @@ impl Holds for Arc<GuardInner> {
     }
 }
 
-/// Combines the results of all parts. A loss outweighs other errors.
+/// Combines the results of all parts. If several have failed, a lost hold is reported before any other error.
 pub(super) fn all_of<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
     match results
         .iter()
@@ -55,6 +58,9 @@ pub(super) fn all_of<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error>
 }
 
 /// Extends the lease of each part.
+///
+/// No request is sent unless `duration` is valid for all parts. The call also fails if one part is lost while it waits
+/// for the others.
 pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) -> Result<(), Error> {
     for part in parts {
         Lease::fixed(duration).terms(part.hold.spec().terms.margin)?;
@@ -72,7 +78,8 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
         inner.check()?;
         tokio::select! {
             biased;
-            // Both end at the deadline, and the loss says more than the failed request.
+            // During an outage, both branches end at the guard's deadline. The loss comes first, because it tells the
+            // caller more than the error of the request.
             reason = HoldHandle::new(inner.parts(), ()).lost() => Err(Error::Lost(reason)),
             extended = inner.extend(terms) => extended,
         }

@@ -1,9 +1,17 @@
-//! The public methods that all guards have.
+//! A macro that gives each guard type the same public methods, with the same documentation.
+//!
+//! The methods only forward to `guard.rs`, `hold_handle.rs` and `work.rs`. They are not in a trait, so users need no
+//! import to call them.
 
 /// Implements `Debug` and the common methods for a guard that wraps its [`Holds`](super::guard::Holds).
 ///
-/// An `exclusive` guard has one name and a token, a `shared` one has only the name, and a `set` has neither. `Error` and
-/// `Unlocked` must be in scope, because the documentation links to them.
+/// The first argument says which accessors the guard gets:
+///
+/// - `exclusive`: a name, an owner id and a fencing token, as for a mutex.
+/// - `shared`: a name and an owner id, as for a read lock.
+/// - `set`: none of these, as for a multi lock.
+///
+/// `Error` and `Unlocked` must be in scope where the macro is used, because the documentation links to them.
 macro_rules! hold_methods {
     (exclusive $guard:ident) => {
         impl $guard {
@@ -49,7 +57,7 @@ macro_rules! hold_methods {
                 $crate::object::guard::Holds::least_remaining(&self.0)
             }
 
-            /// Whether the hold is held, doubtful or lost. This sends no request. A lost hold stays lost.
+            /// Returns the state of the hold: held, doubtful or lost. This sends no request. A lost hold stays lost.
             ///
             /// With a fixed lease on Redis, a forced unlock goes unnoticed until [`extend`](Self::extend),
             /// [`unlock`](Self::unlock) or the deadline.
@@ -79,14 +87,15 @@ macro_rules! hold_methods {
             /// The deadline is earlier than the lease's end by the drift allowance and the margin. A maximum hold time
             /// still applies. [`remaining`](Self::remaining) returns the resulting time.
             ///
-            /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the [session](crate::guide::consensus#sessions) of
-            /// its first lease. The deadline is never further away than that lease, and rises with each heartbeat.
+            /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the [session](crate::guide::consensus#sessions)
+            /// that was chosen for its original lease. The deadline is never further away than that session's timeout.
+            /// After a longer extension, each heartbeat moves the deadline forward.
             ///
             /// # Errors
             /// - [`Error::Invalid`] if `duration` is not a valid lease. No request is sent.
             /// - [`Error::Lost`] if the hold is lost. During an outage, the call retries until the guard's deadline.
-            /// - [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm, and the hold is still valid.
-            ///   The previous deadline then applies.
+            /// - [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm, and the hold is still
+            ///   valid. The previous deadline then applies.
             ///
             /// # Cancelling
             /// The lease may or may not have been extended on the server. The guard keeps its previous deadline.

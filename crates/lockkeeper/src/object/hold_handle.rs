@@ -1,4 +1,7 @@
-//! Observing a hold without owning it.
+//! A read-only view of a hold, which can report the loss of the hold but cannot release it.
+//!
+//! `run` and `carry` keep the guard themselves, and give the work a [`HoldHandle`]. A candidacy (`candidacy.rs`) does
+//! the same with the guard of its term. The guards also use this type for their own `lost` method and `Debug` output.
 
 use std::fmt;
 use std::pin::pin;
@@ -43,13 +46,17 @@ use crate::service::wait_queue::GuardInner;
 /// ```
 #[derive(Clone)]
 pub struct HoldHandle<T = Token> {
-    /// A multi lock may have several.
+    /// One view for each hold. Only a multi lock has more than one.
     holds: Arc<[HoldView]>,
+    /// The fencing token of an exclusive guard, or `()` if there is no single token.
     only_token: T,
 }
 
 impl HoldHandle {
-    /// The view of a candidacy's term. It drops `in_use` with its last clone.
+    /// Creates the view of a candidacy's term.
+    ///
+    /// `in_use` is dropped with the last clone of the view. That tells the candidacy that the leader's work has
+    /// stopped.
     pub(super) fn of_term(inner: &Arc<GuardInner>, in_use: oneshot::Sender<()>) -> Self {
         let view = HoldView {
             term: Some(TermView {
@@ -64,7 +71,9 @@ impl HoldHandle {
         }
     }
 
-    /// Ends a term for its work, while the server still has it. A lost term keeps its reason.
+    /// Reports the term as lost to the leader's work, although it is not yet released on the server.
+    ///
+    /// A term that is already lost keeps its original reason.
     pub(super) fn mark_resigned(&self) {
         let view = &self.holds[0];
         if let (Some(term), HoldState::Held | HoldState::Doubtful) = (&view.term, view.state()) {
@@ -73,7 +82,8 @@ impl HoldHandle {
         }
     }
 
-    /// For the CLI, which passes the owner id of a job to its command. That id is enough to release the lock.
+    /// The owner id. Public only for the CLI, which passes the owner id of a job to its command. The id is enough to
+    /// release the lock.
     #[doc(hidden)]
     #[must_use]
     pub fn owner(&self) -> &str {
@@ -133,7 +143,7 @@ impl<T> HoldHandle<T> {
         worst(self.holds.iter().map(HoldView::state))
     }
 
-    /// The minimum time for which the key outlives the deadline.
+    /// The minimum time for which the lock stays on the server after the deadline.
     ///
     /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
     #[must_use]
@@ -147,8 +157,8 @@ impl<T> HoldHandle<T> {
 
     /// Completes when the hold is lost, at the deadline at the latest.
     ///
-    /// It never completes if the lock is released normally, except for the [term of a candidacy](crate::Candidacy::hold).
-    /// The future is cancel safe.
+    /// It never completes if the lock is released normally, except for the
+    /// [term of a candidacy](crate::Candidacy::hold). The future is cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
@@ -156,13 +166,14 @@ impl<T> HoldHandle<T> {
             if let (Some(reason), ..) = select_all(ends).await {
                 return reason;
             }
-            // A future that never completes must not keep the keeper's thread and connections alive.
+            // The hold was released normally, so this future never completes. Drop the views first, because they would
+            // keep the keeper's thread and connections alive.
             drop(holds);
             std::future::pending().await
         }
     }
 
-    /// The `Debug` output, also of a guard. It omits the owner id, which is a secret.
+    /// Writes the `Debug` output of a view or a guard. It omits the owner id, which is a secret.
     pub(super) fn debug(&self, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut output = f.debug_struct(type_name);
         for view in &*self.holds {
@@ -181,18 +192,22 @@ impl<T> fmt::Debug for HoldHandle<T> {
     }
 }
 
-/// One guard's hold.
+/// The view of a single hold.
 struct HoldView {
+    /// The guard. The reference is weak, so that the view does not keep the lock held.
     inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
     token: Option<Token>,
-    /// Set if a candidacy owns the guard. The work then does not control the release, and must learn of it.
+    /// Set if a candidacy owns the guard. The candidacy may release the guard while the work is running, so such a view
+    /// reports a release as a loss.
     term: Option<TermView>,
 }
 
+/// The extra state of a view whose hold is the term of a candidacy.
 struct TermView {
     has_resigned: AtomicBool,
+    /// Never used to send. The candidacy waits for it to be dropped.
     _in_use: oneshot::Sender<()>,
 }
 
@@ -222,7 +237,8 @@ impl HoldView {
         match self.hold.state_here(self.core.now()) {
             _ if self.has_resigned() => HoldState::Lost(LossReason::Resigned),
             state if self.term.is_some() => state,
-            // After a local hand-off the hold is still valid, but it belongs to the next caller.
+            // After a local hand-off, the hold is still valid but belongs to the next caller. This view must report it
+            // as lost.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
         }
@@ -254,13 +270,14 @@ impl HoldView {
     }
 }
 
-/// The state of holds that count as one.
+/// Returns the state of a guard with several holds: lost if any is lost, otherwise doubtful if any is doubtful.
 pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
     states.fold(HoldState::Held, |worst, state| match (worst, state) {
         (state @ HoldState::Lost(_), _) | (state, HoldState::Held) | (_, state) => state,
     })
 }
 
+/// The time until the hold's deadline, or zero if the hold is lost.
 pub(super) fn remaining(hold: &Hold, core: &Core) -> Duration {
     let now = core.now();
     match hold.state_here(now) {

@@ -1,7 +1,8 @@
-//! The scheduled job: its handle, and what happens before and after its work.
+//! The handle of a scheduled job, and the steps before and after its work.
 //!
-//! [`JobCall`] decides whether a call runs the job. This module runs the work as a mutex does, and adds the write of the
-//! mark between the work and the release.
+//! [`JobCall`] reads the job's mark and acquires its lock, and so decides whether a call runs the job. This module then
+//! runs the work with `work.rs`, as a mutex does. The only difference is that a successful run writes the mark before
+//! it releases the lock.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -23,9 +24,9 @@ use crate::service::wait_queue::GuardInner;
 
 /// A scheduled job that every replica calls, and that succeeds once in each period.
 ///
-/// The job is an ordinary [`Mutex`] of its name, and a *mark* on the server that holds the start of the latest period
-/// whose run has succeeded. A call skips the work if the mark has reached its period. Otherwise it waits for the lock,
-/// reads the mark again, runs the work, raises the mark, and releases the lock.
+/// On the server, a job consists of the ordinary [`Mutex`] of its name, and a *mark*. The mark stores the start of the
+/// latest period whose run has succeeded. A call skips the work if the mark has reached its period. Otherwise it waits
+/// for the lock, reads the mark again, runs the work, raises the mark, and releases the lock.
 ///
 /// Lockkeeper starts nothing by itself, so each replica needs a timer or a [cron expression](crate::guide::fleets).
 ///
@@ -41,8 +42,8 @@ use crate::service::wait_queue::GuardInner;
 /// - **Runs exclude each other** as the holders of a [mutex](Mutex#what-it-promises) do, also if their periods differ.
 /// - **A call skips only if the run of its period, or of a later one, has succeeded.** If the running replica fails,
 ///   panics, is cancelled, loses the lock or dies, a waiting one runs the job.
-/// - **A recorded run is not repeated** while its mark lasts. The mark expires three periods after it was written, and
-///   not before ten minutes. It survives the same restarts and failovers as a grant does.
+/// - **A recorded run is not repeated** while its mark lasts. The mark expires three periods after it was written, or
+///   after ten minutes if that is longer. It survives the same restarts and failovers as a grant does.
 ///
 /// So a run that was cut short starts again, and work that always fails runs once on every replica. For work that must
 /// not start twice, use [`at_most_once`](Self::at_most_once).
@@ -124,14 +125,16 @@ impl Job {
 
     /// Records the run before the work instead of after it, for work that must not start twice.
     ///
-    /// A skip then means that a run has started, and no longer that it has succeeded. The mark is never taken back. So
-    /// if the work fails, or the call ends between the write of the mark and the work, the period has no complete run.
+    /// A skipped call then only means that a run has started, not that it has succeeded. The mark is never taken back.
+    /// So if the work fails, or the call ends between the write of the mark and the work, the period has no complete
+    /// run.
     ///
-    /// The write of the mark belongs to the run. It is retried while the lock lasts, even beyond
+    /// The write of the mark does not count as waiting. It is retried while the lock is held, even beyond
     /// [`max_wait`](Self::max_wait).
     ///
-    /// A long run can outlast its own mark. So a call waits for the lock for at most nine tenths of a mark's lifetime,
-    /// even with a longer `max_wait`, and then fails with [`Error::TimedOut`].
+    /// A long run can outlast its own mark, and a caller that waited for it would then start the work again. So a call
+    /// waits for the lock for at most nine tenths of a mark's lifetime, even with a longer `max_wait`, and then fails
+    /// with [`Error::TimedOut`].
     pub const fn at_most_once(mut self) -> Self {
         self.is_at_most_once = true;
         self
@@ -141,9 +144,9 @@ impl Job {
 
     /// Sets the timeout for reading the mark and acquiring the lock. Zero means exactly one attempt.
     ///
-    /// By default, a call waits for a busy lock for one period, and for a failing server as long as [`Mutex::lock`]
-    /// does. This timeout replaces both. The lock of a crashed replica stays busy until its lease expires, so the wait
-    /// should be longer than the [lease](Self::lease).
+    /// By default, a call waits for a busy lock for one period, and retries a failing server for as long as
+    /// [`Mutex::lock`] does. This timeout replaces both defaults. The lock of a crashed replica stays busy until its
+    /// lease expires, so the wait should be longer than the [lease](Self::lease).
     pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -205,7 +208,7 @@ impl Job {
         carry_under(run, work).await.map(Some)
     }
 
-    /// Does everything that precedes the work. Returns `None` if the call skips.
+    /// Acquires the lock and checks the mark. Returns `None` if the call must skip the work.
     #[inline]
     fn start(&self) -> BoxFuture<'_, Result<Option<StartedJob>, Error>> {
         Box::pin(async move {
@@ -225,7 +228,8 @@ impl Job {
             if self.is_at_most_once {
                 run.record().await?;
             }
-            // If the lock was lost meanwhile, another replica may have found the old mark and started.
+            // The lock may have been lost while the mark was read or written. Another replica may then have found the
+            // old mark and started the work, so this call must not start it too.
             run.guard.check()?;
             Ok(Some(run))
         })
@@ -236,7 +240,8 @@ impl Job {
 struct StartedJob {
     guard: Arc<GuardInner>,
     call: JobCall,
-    /// Whether the mark is written before the work.
+    /// Whether the mark is written before the work, as with `at_most_once`. Nothing is then left to write after the
+    /// work.
     is_recorded: bool,
 }
 
@@ -245,7 +250,7 @@ impl StartedJob {
         HoldHandle::new(self.guard.parts(), self.guard.token)
     }
 
-    /// Writes the mark, for as long as the lock lasts.
+    /// Writes the mark. Gives up when the lock is lost.
     async fn record(&self) -> Result<(), Error> {
         tokio::select! {
             biased;
@@ -280,7 +285,9 @@ impl WorkHold for StartedJob {
         if !is_ok || lost.is_some() || self.is_recorded {
             return self.guard.finish(is_ok, lost).boxed();
         }
-        // This runs as a task. In the caller's future, a cancellation would release the lock without the mark.
+        // The work has succeeded, so write the mark and release the lock in a background task. If that ran in the
+        // caller's future, cancelling the caller would release the lock without the mark, and another replica would run
+        // the job again.
         let (core, (caller, finished)) = (Arc::clone(self.guard.core()), oneshot::channel());
         core.spawn_recording(
             self.record_and_release()

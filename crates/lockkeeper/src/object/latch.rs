@@ -1,4 +1,7 @@
-//! The count-down latch.
+//! The handle of the count-down latch, whose waiters sleep until its count reaches zero.
+//!
+//! Nothing is acquired here, so there is no guard. Each change of the count is a single operation. A waiter reads the
+//! latch, and reads it again after each signal (`service/watch.rs`).
 
 use std::time::Duration;
 
@@ -25,9 +28,9 @@ use crate::service::watch::{SignalCounts, Watch};
 ///
 /// # Failover
 /// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
-/// each reconnect, and act on that state. etcd and ZooKeeper lose no write with a minority of their members.
-/// PostgreSQL loses none with a synchronous standby. On these three stores, a waiter that has no session when the latch
-/// ends may get [`LatchEnd::Vanished`].
+/// each reconnect, and act on that state. etcd and ZooKeeper lose no write with a minority of their members. PostgreSQL
+/// loses none with a synchronous standby. On these three stores, a waiter whose keeper has no session at the moment
+/// when the latch opens or is removed may get [`LatchEnd::Vanished`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -87,7 +90,7 @@ impl Keeper {
 }
 
 impl CountDownLatch {
-    /// Sets the time limit of [`wait`](Self::wait). By default there is none. Zero checks the latch once.
+    /// Sets the wait timeout of [`wait`](Self::wait). By default there is none. Zero checks the latch once.
     pub const fn max_wait(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -153,15 +156,15 @@ impl CountDownLatch {
 
     /// Waits until the latch opens. A latch that was never set is open.
     ///
-    /// Any number of callers may wait. Those in one process share a subscription, and send only periodic rechecks. On
-    /// Redis, a lost message or a key deleted by hand is noticed after about 30 seconds, or after a second while the
-    /// subscription is down. [`remove`](Self::remove) wakes waiters at once. An expired latch is noticed a second
-    /// later.
+    /// Any number of callers may wait. The callers in one process share a subscription, and read the latch again only
+    /// after a signal or on a timer. On Redis, a lost message or a key deleted by hand is noticed after about 30
+    /// seconds, or after a second while the subscription is down. [`remove`](Self::remove) wakes waiters at once. An
+    /// expired latch is noticed a second later.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the latch is still closed at the [wait limit](Self::max_wait).
-    /// - [`Error::Unreachable`] if the server does not reply within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::TimedOut`] if the latch is still closed at the [wait timeout](Self::max_wait).
+    /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
+    ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`], [`Error::Invalid`] or [`Error::Closed`].
     ///
@@ -177,12 +180,14 @@ impl CountDownLatch {
             let WaitQueue { core, target, .. } = &**self.queue.get()?;
             let mut watch = Watch::new(core, target, timeout);
             if target.is_in_session() && timeout != Some(Duration::ZERO) {
-                // These servers keep how the latch ended only for processes that are subscribed.
+                // A store with sessions remembers how the latch ended only for the processes that are subscribed. So
+                // subscribe before the first read.
                 core.check(target)?;
                 watch.subscribe_first();
             }
-            // The version at which the latch was last seen closed, and the signal counts at that point if
-            // subscribed.
+            // `since` is the version at which this waiter last saw the latch closed. With it, the server can report
+            // that the latch has opened even if it was set again since. `closed` has the signal counts from just before
+            // that read, if the waiter was subscribed by then.
             let mut since = 0;
             let mut closed: Option<SignalCounts> = None;
             loop {
@@ -206,10 +211,11 @@ impl CountDownLatch {
         })
     }
 
-    /// Infers from pub/sub messages how another library ended the latch.
+    /// Infers from the pub/sub messages how a latch has ended, if it is gone and the server has no record of why.
     ///
-    /// The last message may still be in flight. Only 0 (opened) is unambiguous. 1 means either a removal, or the
-    /// original setting of the count delivered late.
+    /// That happens if another library, such as Redisson, has ended it. The message `0` means that the latch opened. It
+    /// may still be on its way, so this waits briefly for it. The message `1` is sent both for a removal and when the
+    /// count is set, and the latter may arrive late. So `1` counts as a removal only if no `0` follows.
     async fn end_from_messages(&self, watch: &Watch, closed: SignalCounts) -> Result<LatchEnd, Error> {
         let timeout = self.queue.get()?.core.settings.recheck_unsubscribed;
         if watch.receives_zero(closed, timeout).await? {

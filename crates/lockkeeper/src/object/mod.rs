@@ -1,4 +1,13 @@
-//! The public locks and synchronizers. Each is a thin layer of options and a guard over the services.
+//! The public API of the locks and synchronizers: their handles and guards.
+//!
+//! A handle holds a name and options. Its methods validate the input, and then call `service/`, which does the waiting,
+//! renewing and retrying. Most files here define one kind of object. The others hold what the objects share:
+//!
+//! - `options.rs` has the options of a handle, and its reference to the wait queue.
+//! - `guard_methods.rs` and `guard.rs` have the methods of all guards.
+//! - `hold_handle.rs` has the read-only view of a hold.
+//! - `run.rs` and `work.rs` run the user's work under a lock.
+//! - `scope.rs` and `blocking.rs` add re-entry, and the API for synchronous code.
 
 mod any;
 mod barrier;

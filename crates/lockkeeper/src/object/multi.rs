@@ -1,4 +1,7 @@
-//! The multi lock.
+//! The handle and the guard of the multi lock, which acquires several locks together.
+//!
+//! Each of those locks is a *member*. This file collects and validates the members. `service/sets/all.rs` acquires them
+//! in a way that avoids deadlocks.
 
 use std::sync::Arc;
 
@@ -29,8 +32,8 @@ const MAX_NAMES: usize = 1_000;
 /// Its members are up to 1,000 mutexes, read locks, write locks and permits, of any keepers. Each is the same lock as
 /// when it is acquired alone. [`Keeper::multi_mutex`] is the short form for mutexes of one keeper.
 ///
-/// A member has the options of its own handle, unless you set them on the multi lock. One time limit covers all
-/// members: that of the multi lock, or else the shortest of theirs.
+/// A member has the options of its own handle, unless you set them on the multi lock. One wait timeout covers all
+/// members. It is the multi lock's own, or else the shortest one among the members.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -51,23 +54,25 @@ const MAX_NAMES: usize = 1_000;
 /// ```
 ///
 /// # What it promises
-/// Each member keeps its own promises, and the guard is lost when any member is. Overlapping sets cannot deadlock,
-/// whatever their order, also not with Redisson's. A multi lock does not re-enter the holds of a
-/// [`Scope`](crate::Scope).
+/// Each member keeps its own promises, and the guard is lost as soon as one member is lost. Multi locks with common
+/// members cannot deadlock, in whatever order the members were added. That includes Redisson's multi locks. A multi
+/// lock does not re-enter the holds of a [`Scope`](crate::Scope).
 ///
-/// A waiting caller is served if each member's own waiters are. When it gets the guard, at most a tenth of a fixed
-/// lease or of a [`max_hold`](Self::max_hold) is spent, unless a server takes longer than that to reply.
+/// A waiting caller does not starve, provided that no member starves its own waiters. The members that were acquired
+/// first have already used some of their time when the caller gets the guard. That is at most a tenth of a fixed lease
+/// or of a [`max_hold`](Self::max_hold), unless a server takes longer than that to reply.
 ///
 /// # How it waits
-/// The caller tries up to 32 members at a time, so free ones cost one round trip. If one is busy, the caller waits in
-/// its queue, and keeps only the members whose names sort before it. Other callers find those busy meanwhile.
+/// The caller tries up to 32 members at a time, so free ones cost one round trip. If a member is busy, the caller waits
+/// in that member's queue. Meanwhile it keeps only the members whose names sort before the busy one, and other callers
+/// find those busy.
 ///
-/// After 50 to 100 ms, the caller releases them too, because the busy member's holder may be waiting for one of them.
-/// The next time, it keeps them for two to four times as long as it had to wait. It extends the fixed leases of the
-/// members that it keeps.
+/// After 50 to 100 ms, the caller releases the kept members too, because the busy member's holder may be waiting for
+/// one of them. In the next round, the caller keeps its members for two to four times as long as it had to wait. It
+/// extends their fixed leases while it keeps them.
 ///
-/// Equal names are sorted by the addresses of their servers. If processes know a server by different names, they may
-/// disagree on that order. They are then slower under contention, but still served.
+/// Members with the same name are sorted by the addresses of their servers. If processes know a server by different
+/// names, they may disagree on that order. They are then slower under contention, but still served.
 #[derive(Clone, Debug, Default)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct MultiLock {
@@ -79,7 +84,7 @@ pub struct MultiLock {
 impl Keeper {
     /// Returns a [`MultiLock`] of the [mutexes](Self::mutex) `names`.
     ///
-    /// The names are sorted. If one is repeated, locking fails with [`Error::Invalid`].
+    /// The names are sorted. If one occurs twice, locking fails with [`Error::Invalid`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -152,14 +157,16 @@ impl MultiLock {
     ///
     /// # Errors
     /// - The errors of [`Mutex::lock`], with the name that caused them.
-    /// - [`Error::Invalid`] for no names, too many, or a name that one keeper has twice. No request is sent then.
-    /// - [`Error::Invalid`] if a member is busy and the caller holds it through another keeper. A set must not have one
-    ///   object twice, even a shared one. Only a user who may inspect the name gets this error.
-    /// - [`Error::Closed`] when the call is at a member whose keeper is closed.
+    /// - [`Error::Invalid`] for no names, too many, or a name that was added twice through the same keeper. No request
+    ///   is sent then.
+    /// - [`Error::Invalid`] if the same object was added twice through different keepers, even as a read lock or a
+    ///   permit. The call detects that when it finds a member busy that it holds itself. It needs the permission to
+    ///   inspect the name for this.
+    /// - [`Error::Closed`] if the call tries or awaits a member whose keeper is closed.
     ///
     /// # Cancelling
-    /// The caller leaves the queue. The members that it has, and a late grant, are released in the background. A future
-    /// that is neither polled nor dropped keeps its members.
+    /// The caller leaves the queue. The members that it has acquired are released in the background, and so is any that
+    /// the server still grants. A future that is neither polled nor dropped keeps its members.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. As with a single mutex, a promoted Redis replica or
@@ -171,15 +178,17 @@ impl MultiLock {
 
     /// Makes one attempt to acquire all members, without waiting for their holders.
     ///
-    /// It tries the first name alone, and then the others. So of several callers with the same names, one succeeds.
-    /// Callers whose sets differ can all fail. Each of these steps has the response limit of its keepers.
+    /// The call tries the first name alone, and then all the others. So if several callers want the same names, one of
+    /// them succeeds. If their sets only overlap, they can all fail. Each of the two phases has its own response
+    /// timeout.
     ///
     /// # Errors
     /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
     /// - [`Error::Lost`] if a member was lost before the last one was acquired.
     ///
     /// # Cancelling
-    /// The members that the caller has, and a late grant, are released in the background.
+    /// The members that the caller has acquired are released in the background, and so is any that the server still
+    /// grants.
     pub async fn try_lock(&self) -> Result<MultiLockGuard, Error> {
         self.acquire(WaitTimeout::Try).await
     }
@@ -192,6 +201,7 @@ impl MultiLock {
         })
     }
 
+    /// Returns each member with its queue and request. Rejects duplicates, an empty set and too many members.
     fn checked(&self, wait_timeout: WaitTimeout) -> Result<Vec<SetMember>, Error> {
         let (mut members, mut names) = (Vec::new(), HashSet::default());
         for (queue, own) in &self.members {
@@ -267,8 +277,8 @@ impl MultiLockGuard {
 
     /// The fencing token of `name`. Send it with every write to the resource that the name protects.
     ///
-    /// It is `None` unless exactly one member has that name, and is exclusive. For the same name on several stores, use
-    /// [`tokens`](Self::tokens).
+    /// It is `None` if no member or several have that name, or if the member is a read lock or a permit. For the same
+    /// name on several stores, use [`tokens`](Self::tokens).
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         self.handle().token_of(name)
@@ -279,7 +289,8 @@ impl MultiLockGuard {
         self.names().zip(self.0.iter().map(|guard| guard.token.checked()))
     }
 
-    /// The owner id of each name, in the same order. One is enough to release its hold, so keep them out of logs.
+    /// The owner id of each name, in the same order. An owner id is enough to release its hold, so keep the ids out of
+    /// logs.
     pub fn owners(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|guard| guard.hold.owner().as_str())
     }

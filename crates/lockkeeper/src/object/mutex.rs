@@ -1,4 +1,7 @@
-//! The mutex, with its fenced, fair and spinning variants.
+//! The handle and the guard of the mutex, including its fenced, fair and spinning variants.
+//!
+//! All variants use the same handle type. They differ only in the `ObjectSpec` of their wait queue, or in their
+//! options. A lock call builds a request from the options, and passes it to the wait queue (`service/wait_queue/`).
 
 use std::sync::Arc;
 
@@ -16,8 +19,8 @@ use crate::service::waiting::SPINNING;
 /// All processes that use the same deployment, name and layout share the lock.
 ///
 /// A handle is cheap to clone, and each clone has its own options. Waiters within one process are served in arrival
-/// order. The lock is handed off between them without a request, within the [hand-off
-/// budget](crate::KeeperBuilder::handoff_budget).
+/// order. A holder passes the lock to the next of these waiters without a request, for as long as the
+/// [hand-off budget](crate::KeeperBuilder::handoff_budget) lasts.
 ///
 /// # What it promises
 /// On a single server, no other caller holds the lock before the guard's deadline, provided that the server neither
@@ -58,11 +61,12 @@ impl Keeper {
 
     /// Returns a handle to a mutex that shares its tokens with Redisson's `RFencedLock`.
     ///
-    /// The tokens are stored in Redisson's token key, which never expires. They increase whichever library acquires the
-    /// lock, and however long it was unused. There is no local hand-off, so every acquisition sends a request.
+    /// The tokens are stored in Redisson's token key, which never expires. Each grant gets a higher token, whether
+    /// Lockkeeper or Redisson acquires the lock, and however long the lock was unused. There is no local hand-off, so
+    /// every acquisition sends a request.
     ///
-    /// PostgreSQL, etcd and ZooKeeper refuse it with [`Error::Unsupported`]. Use the ordinary mutex there, which has
-    /// fencing tokens too.
+    /// On PostgreSQL, etcd and ZooKeeper, its calls fail with [`Error::Unsupported`]. Use the ordinary mutex there,
+    /// which has fencing tokens too.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -131,8 +135,8 @@ impl Mutex {
     ///
     /// All clients of a name must use the same layout. The default is the [keeper's](crate::KeeperBuilder::layout).
     ///
-    /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
-    /// [`Error::Invalid`]. PostgreSQL, etcd and ZooKeeper refuse the plain layout with [`Error::Unsupported`].
+    /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return [`Error::Invalid`].
+    /// On PostgreSQL, etcd and ZooKeeper, calls in the plain layout fail with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
         self.queue = self.queue.in_layout(layout);
         self
@@ -140,19 +144,21 @@ impl Mutex {
 
     /// Acquires the lock, waiting until it is available.
     ///
-    /// If your future is cancelled later, it drops the guard and so releases the lock, even during a commit. In an HTTP
-    /// handler, use [`carry`](Self::carry) instead.
+    /// Take care if your own future can be cancelled while it has the guard. Cancelling drops the guard, and so
+    /// releases the lock even if a database is still committing your write. In an HTTP handler, use
+    /// [`carry`](Self::carry) instead.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
-    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
+    ///   zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
+    ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] for the name or the lease, before any request is sent.
     ///
     /// # Cancelling
-    /// The caller leaves the queue. A late grant is released in the background.
+    /// The caller leaves the queue. If the server grants the lock anyway, the keeper releases it in the background.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
@@ -169,7 +175,7 @@ impl Mutex {
     /// never reported as busy.
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
+    /// If the server grants the lock anyway, the keeper releases it in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.trying()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
@@ -178,14 +184,14 @@ impl Mutex {
 
 /// An exclusive hold on one name. Dropping the guard releases it.
 ///
-/// It is the guard of a [`Mutex`](crate::Mutex), and of the leader of an [`Election`](crate::Election). A leader's token
-/// is the number of its term.
+/// It is the guard of a [`Mutex`](crate::Mutex), and of the leader of an [`Election`](crate::Election). A leader's
+/// token is the number of its term.
 ///
 /// The guard owns the lock, and is not tied to a thread or task. You can send it to another task and release it there.
 ///
 /// **Dropping** never blocks or panics, and needs no runtime. The lock is handed off to the next local waiter or
-/// released in the background. To wait for the release, call [`unlock`](Self::unlock). If `main` returns right after the
-/// drop, the process [waits briefly](crate::guide::cancellation#process-exit) for the release.
+/// released in the background. To wait for the release, call [`unlock`](Self::unlock). If `main` returns right after
+/// the drop, the process [waits briefly](crate::guide::cancellation#process-exit) for the release.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

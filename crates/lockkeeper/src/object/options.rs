@@ -1,4 +1,7 @@
-//! What a handle consists of: its wait queue and, if the object can be held, its options with their setters.
+//! The two parts of which handles are built: their [`Options`], and a [`QueueRef`] to the object's wait queue.
+//!
+//! Many handle types offer the same setters, such as `lease` and `max_wait`. The macros here define each setter and its
+//! documentation once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +19,9 @@ use crate::service::operation::operate;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::Polling;
 
-/// The options of a handle. The wait limit and the lease are independent of each other.
+/// The options of a handle. `None` means that the user has not set the option.
+///
+/// The wait timeout (`wait`) and the lease are independent of each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) lease: Option<Lease>,
@@ -31,17 +36,19 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// The request of a waiting call.
+    /// Builds the request of a call that waits, such as `lock()`.
     pub(crate) fn waiting(&self) -> Result<Request, Error> {
         self.request(WaitTimeout::of_wait(self.wait))
     }
 
-    /// The request of a call that does not wait.
+    /// Builds the request of a call that does not wait, such as `try_lock()`.
     pub(crate) fn trying(&self) -> Result<Request, Error> {
         self.request(WaitTimeout::Try)
     }
 
-    /// The options of a member of a multi lock, whose own options are `set`.
+    /// Combines the options of a multi lock's member with those of the multi lock itself, which are `set`.
+    ///
+    /// Where both have set an option, the multi lock's value wins.
     pub(super) fn replaced_by(&self, set: &Self) -> Self {
         Self {
             lease: set.lease.or(self.lease),
@@ -52,6 +59,7 @@ impl Options {
         }
     }
 
+    /// Builds the request for the wait queue. Fails if the lease or its margin is invalid.
     pub(super) fn request(&self, wait_timeout: WaitTimeout) -> Result<Request, Error> {
         Ok(Request {
             spec: HoldSpec {
@@ -79,8 +87,8 @@ macro_rules! lease_options {
 
         /// Sets the safety margin between the guard's deadline and the lease's expiry.
         ///
-        /// It gives cancelled work time to stop. The default is a tenth of the lease, at least 20 ms and at most a
-        /// second.
+        /// When the deadline passes, the lock is still held on the server for this long, so cancelled work has time to
+        /// stop. The default is a tenth of the lease, at least 20 ms and at most a second.
         pub const fn margin(mut self, margin: std::time::Duration) -> Self {
             self.options.margin = Some(margin);
             self
@@ -102,7 +110,8 @@ macro_rules! hold_options {
     () => {
         $crate::object::options::lease_options!();
 
-        /// Sets the time limit for acquiring. By default there is none. Zero means exactly one attempt.
+        /// Sets the *wait timeout*: how long a call waits to acquire. By default there is none. Zero means exactly one
+        /// attempt.
         ///
         /// The call returns on time even if the server is frozen or down. Its error distinguishes *busy* from
         /// *unreachable*.
@@ -136,12 +145,15 @@ impl QueueRef {
         self.0.as_ref().map_err(Clone::clone)
     }
 
-    /// The queue of the same name for another spec.
+    /// Returns the queue of the same name for another spec, such as the writers' queue of a read-write lock.
     pub(super) fn with_spec(&self, spec: &'static ObjectSpec) -> Self {
         Self(self.get().map(|queue| sibling(queue, spec)))
     }
 
-    /// The queue of the same object in `layout`. Only the ordinary mutex has a choice.
+    /// Returns the queue of the same object in `layout`.
+    ///
+    /// Only the ordinary mutex has more than one layout. For other objects, a different layout makes the handle
+    /// invalid.
     pub(super) fn in_layout(self, layout: Layout) -> Self {
         match self.get().map(|queue| queue.target.spec) {
             Ok(spec) if spec.layout != layout && spec.kind == ObjectKind::Mutex => self.with_spec(mutex_in(layout)),
@@ -154,7 +166,7 @@ impl QueueRef {
         }
     }
 
-    /// Performs an operation on the object; see [`operate`]. `doing` describes it in an error.
+    /// Performs an operation on the object; see [`operate`]. `doing` names the action in an error message.
     #[inline]
     pub(super) fn operate(&self, action: Action, doing: &'static str) -> BoxFuture<'_, Result<Outcome, Error>> {
         Box::pin(async move {

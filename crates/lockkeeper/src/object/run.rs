@@ -1,4 +1,7 @@
-//! The methods `run` and `carry` of the handles. Each acquires, and then calls that method of the guard.
+//! Defines the methods `run` and `carry` for the handles, so that users can run work under a lock without handling a
+//! guard.
+//!
+//! Each method acquires the lock, and then calls the guard's method of the same name. `work.rs` has the implementation.
 
 use super::any::AnyMutex;
 use super::election::Election;
@@ -9,7 +12,10 @@ use super::rwlock::RwLock;
 use super::semaphore::Semaphore;
 use crate::error::Error;
 
-/// Defines both methods for a handle, with the same errors.
+/// Defines both methods for each listed handle, and appends the same sections on errors and cancelling to their
+/// documentation.
+///
+/// `after` names the handle's method that acquires. `with` is the type of the view that the work receives.
 macro_rules! run_and_carry {
     ($(
         impl $handle:ident, after $acquire:ident, with $view:ty {
@@ -70,9 +76,9 @@ run_and_carry! {
         /// type can also hold Lockkeeper's [`Error`], such as `anyhow::Error`. `Ok` means that the work succeeded and
         /// that no loss of the lock was detected. In an HTTP handler, use [`carry`](Self::carry) instead.
         ///
-        /// The lock is released only after the work's future is dropped. A release that the server does not confirm
-        /// within the response limit is no error, because the client retries it in the background. A loss that only
-        /// such a release finds is not reported.
+        /// The lock is released only after the work's future is dropped. If the server does not confirm the release
+        /// within the response timeout, the call still returns the work's result, and the release is retried in the
+        /// background. Should that late release find the lock gone, the caller does not learn of the loss.
         ///
         /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
         ///
@@ -134,7 +140,8 @@ run_and_carry! {
         fn carry_write;
     }
     impl Semaphore, after acquire, with HoldHandle<()> {
-        /// Like [`Mutex::run`], with one permit. For several, use [`SemaphorePermit::run`](crate::SemaphorePermit::run).
+        /// Like [`Mutex::run`], with one permit. For several, use
+        /// [`SemaphorePermit::run`](crate::SemaphorePermit::run).
         fn run;
         /// Like [`Mutex::carry`], with one permit.
         fn carry;

@@ -1,4 +1,7 @@
-//! The read-write lock, and its guards with upgrade and downgrade.
+//! The handle of the read-write lock, and its two guards.
+//!
+//! Readers and writers of one name use separate wait queues, so the handle refers to both. An upgrade or a downgrade
+//! moves a hold from one queue to the other (`service/wait_queue/conversion.rs`).
 
 use std::sync::Arc;
 
@@ -24,9 +27,9 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// - While a writer waits, new readers wait too and [`try_read`](Self::try_read) fails, as with tokio's `RwLock`. The
 ///   writer's queue entry expires two seconds after its process last refreshed it.
-/// - A reader that has waited for more than a second goes before all writers once the lock is free. If a writer is
-///   faster anyway, the other writers pause once for 50 ms after its release. All such readers then acquire the lock
-///   together.
+/// - A reader that has waited for more than a second gets priority over writers. One writer may still win the race for
+///   the free lock. After that writer's release, the other writers pause for 50 ms, and all long-waiting readers
+///   acquire the lock together.
 ///
 /// A writer thus waits for the current readers, and for at most one batch of long-waiting readers. A reader waits for
 /// the current holders, and for at most two more writers. Redisson clients ignore these rules and acquire the lock
@@ -93,12 +96,14 @@ impl RwLock {
     /// Acquires a read lock, waiting while a writer holds or awaits the lock.
     ///
     /// This is not re-entrant: a second call in the same task is a second reader. If a writer started waiting between
-    /// the two calls, they deadlock. Use a [scope](crate::Scope) to re-enter the first hold instead.
+    /// the two calls, the result is a deadlock. The second call waits for the writer, which waits for the first read
+    /// lock. Use a [scope](crate::Scope) to re-enter the first hold instead.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
-    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
+    ///   zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
+    ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] for the name or the lease, before any request is sent.
@@ -106,7 +111,8 @@ impl RwLock {
     /// A mutex of the same name counts as another kind of object.
     ///
     /// # Cancelling
-    /// The caller stops waiting. A late grant is released in the background.
+    /// The caller stops waiting. If the server grants the request anyway, the keeper releases the grant in the
+    /// background.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
@@ -123,7 +129,7 @@ impl RwLock {
     /// unreachable server is never reported as busy.
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
+    /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_read(&self) -> Result<RwLockReadGuard, Error> {
         let request = self.options.trying()?;
         Ok(RwLockReadGuard(self.readers.get()?.acquire(&request).await?))
@@ -137,7 +143,8 @@ impl RwLock {
     /// The errors of [`read`](Self::read).
     ///
     /// # Cancelling
-    /// The writer leaves the queue, which unblocks the readers behind it. A late grant is released in the background.
+    /// The writer leaves the queue, which unblocks the readers behind it. If the server grants the request anyway, the
+    /// keeper releases the grant in the background.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
@@ -154,7 +161,7 @@ impl RwLock {
     /// [`write`](Self::write).
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
+    /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_write(&self) -> Result<RwLockWriteGuard, Error> {
         let request = self.options.trying()?;
         Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))
@@ -192,8 +199,8 @@ impl RwLockReadGuard {
     /// # Errors
     /// The read guard is returned with the error.
     ///
-    /// - [`Error::Busy`] if there are other readers, or [`Error::Invalid`] if other guards share the hold.
-    ///   The read lock is still held. On stores with sessions, waiting readers count too.
+    /// - [`Error::Busy`] if there are other readers, or [`Error::Invalid`] if re-entrant guards share the hold. The
+    ///   read lock is still held. On stores with sessions, waiting readers count too.
     /// - [`Error::Lost`] if the hold is lost.
     /// - [`Error::Unreachable`] or [`Error::Refused`]. The guard's [`state`](Self::state) is held if the upgrade
     ///   certainly did not happen. Otherwise it is lost, and both locks are released in the background.
@@ -223,6 +230,7 @@ impl RwLockReadGuard {
     #[inline]
     fn into_writer(self) -> BoxFuture<'static, Result<RwLockWriteGuard, (Self, Error)>> {
         Box::pin(async move {
+            // This read guard has re-entered a write lock, so its hold is already exclusive.
             if self.0.queue.target.spec == &WRITER {
                 return Ok(RwLockWriteGuard(self.0));
             }
@@ -265,7 +273,7 @@ impl RwLockWriteGuard {
     /// The write guard is consumed in every case.
     ///
     /// - [`Error::Lost`] if the hold is lost, or the server has no record of it.
-    /// - [`Error::Invalid`] if other guards share the hold. They keep the write lock.
+    /// - [`Error::Invalid`] if re-entrant guards share the hold. They keep the write lock.
     /// - [`Error::Unreachable`] or [`Error::Refused`] if the downgrade was not confirmed. Whichever lock is held is
     ///   then released in the background.
     ///

@@ -1,4 +1,8 @@
-//! Re-entry: a caller's list of holds, and the rules for sharing them.
+//! Re-entrant locking, which lets a caller acquire a lock that it already holds.
+//!
+//! Async code moves between threads, so a thread id cannot identify the caller. The caller passes a [`Scope`] along
+//! instead, which lists its holds. A re-entrant call returns another guard for the same hold, and the server knows
+//! nothing of it. `blocking.rs` keeps one scope for each thread.
 
 use std::fmt;
 use std::sync::{Arc, Mutex as StdMutex, Weak};
@@ -11,7 +15,7 @@ use crate::error::{Error, InvalidInput};
 use crate::service::attempt::Request;
 use crate::service::wait_queue::GuardInner;
 
-/// One logical caller, which can lock again what it already holds.
+/// One logical caller, which can acquire a lock again while it holds that lock.
 ///
 /// Pass the scope to the functions that may need the same lock. Re-entry sends no request, and the lock is released
 /// with its last guard. All other callers wait as usual, including other scopes of the same process.
@@ -33,7 +37,9 @@ use crate::service::wait_queue::GuardInner;
 /// ```
 #[derive(Default)]
 pub struct Scope {
-    /// The scope's holds. They are matched by keeper as well as name, since two keepers may use the same name.
+    /// The scope's holds. The references are weak, so the scope keeps no lock held.
+    ///
+    /// A lookup compares the keeper as well as the name, because two keepers may use the same name.
     held: StdMutex<Vec<Weak<GuardInner>>>,
 }
 
@@ -46,6 +52,7 @@ pub(super) enum WantedLock<'a> {
 }
 
 impl<'a> WantedLock<'a> {
+    /// Returns the handle's options, and the queue in which this kind of caller waits.
     pub(super) const fn parts(self) -> (&'a Options, &'a QueueRef) {
         match self {
             Self::Mutex(mutex) => (&mutex.options, &mutex.queue),
@@ -55,7 +62,8 @@ impl<'a> WantedLock<'a> {
     }
 }
 
-/// [`Options::waiting`] or [`Options::trying`].
+/// The function that builds the request, and so decides whether the call waits: [`Options::waiting`] or
+/// [`Options::trying`].
 pub(super) type MakeRequest = fn(&Options) -> Result<Request, Error>;
 
 impl Scope {
@@ -69,11 +77,11 @@ impl Scope {
 
     /// Acquires the lock, or re-enters it if this scope holds it.
     ///
-    /// An inner guard shares hold, deadline and token with the outer one.
+    /// The new, *inner* guard shares its hold, deadline and token with the *outer* guard that the scope already has.
     ///
     /// # Errors
     /// - The errors of [`Mutex::lock`].
-    /// - [`Error::Lost`] on re-entry if the outer hold is lost. It is never acquired again implicitly.
+    /// - [`Error::Lost`] on re-entry if the outer hold is lost. The scope does not acquire the lock again by itself.
     /// - [`Error::Invalid`] on re-entry if the requested lease could outlast the outer one.
     ///
     /// # Cancelling
@@ -133,11 +141,11 @@ impl Scope {
         }
     }
 
-    /// The hold that the caller may share, or `None` if it must acquire the lock.
+    /// Returns the scope's hold if the call can re-enter it, or `None` if the call must acquire the lock.
     pub(super) fn reenter(&self, wanted: WantedLock<'_>) -> Result<Option<Arc<GuardInner>>, Error> {
         let (options, queue) = wanted.parts();
         let existing = match (wanted, self.held(queue)?) {
-            // A reader also shares a write hold.
+            // A reader may re-enter the scope's write lock too.
             (WantedLock::Read(lock), reader) => self.held(&lock.writers)?.or(reader),
             (WantedLock::Write(lock), None) if self.held(&lock.readers)?.is_some() => {
                 let detail = format!(
@@ -164,7 +172,9 @@ impl Scope {
     /// This scope's hold on the object of `queue`, if any.
     fn held(&self, queue: &QueueRef) -> Result<Option<Arc<GuardInner>>, Error> {
         let queue = queue.get()?;
-        // Collect first. Dropping the last reference releases the hold, which must not happen under this mutex.
+        // Copy the list, and search it after unlocking. Another task may drop its guard meanwhile, which leaves the
+        // last reference here. Dropping that reference releases the hold, which must not happen while the list is
+        // locked.
         let guards: Vec<_> = {
             let held = lock(&self.held);
             held.iter().filter_map(Weak::upgrade).collect()
@@ -172,19 +182,24 @@ impl Scope {
         Ok(guards.into_iter().find(|inner| inner.queue.is_for_same(queue)))
     }
 
+    /// Registers a hold for re-entry, and removes the entries whose guards are gone.
     pub(super) fn remember(&self, inner: &Arc<GuardInner>) {
         let mut held = lock(&self.held);
         held.retain(|inner| inner.strong_count() > 0);
         held.push(Arc::downgrade(inner));
     }
 
+    /// Stops this scope from re-entering a hold. The hold itself is not affected.
     pub(super) fn forget(&self, inner: &Weak<GuardInner>) {
         let mut held = lock(&self.held);
         held.retain(|known| !known.ptr_eq(inner));
     }
 }
 
-/// Checks that the hold is not lost, and that its lease covers the requested one.
+/// Checks that a hold can be re-entered with these options.
+///
+/// The inner guard gets no lease of its own. If the outer lease is fixed, a caller that asks for a longer or a renewed
+/// lease would lose the lock earlier than it expects. Such a call is rejected.
 fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
     guard.check()?;
     guard.check_not_converting()?;

@@ -1,4 +1,10 @@
-//! Runs work under a hold: in the caller's future, or in a task that outlives the caller.
+//! Runs the user's work while a lock is held. This implements `run` and `carry` for all guards and for jobs.
+//!
+//! Both cancel the work if the hold is lost, and release the hold after the work has ended. They differ in where the
+//! work runs:
+//!
+//! - [`run_under`] runs it in the caller's future, so cancelling the caller cancels the work.
+//! - [`carry_under`] runs it in a task of its own, which goes on if the caller is cancelled.
 
 use std::future::poll_fn;
 use std::panic::resume_unwind;
@@ -15,15 +21,20 @@ use super::hold_handle::HoldHandle;
 use crate::error::{Error, LossReason};
 use crate::service::wait_queue::GuardInner;
 
-/// What work runs under: the holds of a guard, or the lock of a job.
+/// The holds under which work runs, and the way to release them afterwards.
+///
+/// A guard simply releases its holds. A job first records its successful run (`job.rs`).
 pub(super) trait WorkHold: Sized + Send + Sync + 'static {
     type Holds: Holds;
 
     fn holds(&self) -> &Self::Holds;
 
-    /// Releases the holds once the work has ended. `lost` is set if one of them was lost by then.
+    /// Releases the holds once the work has ended.
     ///
-    /// The future is first polled right after the work, so the caller cannot be cancelled in between.
+    /// `is_ok` says whether the work returned `Ok`. `lost` is set if a hold was lost before the work ended.
+    ///
+    /// No `.await` lies between the end of the work and the first poll of this future. So the caller cannot be
+    /// cancelled in between, and a job can rely on starting the write of its mark.
     fn finish(self, is_ok: bool, lost: Option<LossReason>) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
@@ -61,7 +72,7 @@ where
     let work = async move {
         let result = work.await;
         let failed = result.is_err();
-        // The caller may be gone.
+        // Sending fails if the caller was cancelled. The result is then dropped.
         let _ = sender.send(result);
         failed
     };
@@ -69,16 +80,20 @@ where
     outcome(result.try_recv().ok(), held)
 }
 
-/// What the caller gets, where `result` is `None` for work that was cancelled. The work's own error outweighs a loss.
+/// Chooses the result for the caller.
+///
+/// `result` is that of the work, or `None` if the work was cancelled. `held` is an error if the hold was lost, or a
+/// job's run was not recorded. If both are errors, the caller gets the work's own.
 fn outcome<T, E: From<Error>>(result: Option<Result<T, E>>, held: Result<(), Error>) -> Result<T, E> {
     let value = result.transpose()?;
     held?;
     Ok(value.ok_or(Error::GONE)?)
 }
 
-/// The part of [`carry_under`] that does not depend on the work. `work` returns whether it failed.
+/// Spawns the task of [`carry_under`], and returns a future that waits for the task.
 ///
-/// The result is an error if the hold was lost.
+/// The work is boxed, so that this code is not compiled again for each type of work. `work` returns whether it failed.
+/// The returned future yields the result of [`WorkHold::finish`], or continues the work's panic.
 fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'static, Result<(), Error>> {
     let parts = inner.holds().parts();
     let cores = Vec::from_iter(parts.iter().map(|part| Arc::clone(part.core())));
@@ -105,14 +120,17 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'sta
     })
 }
 
-/// Runs `work` until it finishes or the hold is lost, and drops it. Returns its value and any loss.
+/// Runs `work` until it finishes or the hold is lost, and then drops it.
+///
+/// Returns the work's value if it has finished, and the reason of the loss if there was one.
 async fn until_lost<F: Future>(
     inner: &impl Holds,
     work: impl FnOnce() -> F,
 ) -> (Option<F::Output>, Option<LossReason>) {
     let value = tokio::select! {
         biased;
-        // After a pause the work may wake before the timer does. It must not take another step.
+        // Check the clock before each poll of the work. If the process was paused past the deadline, the work may be
+        // woken before the timer in the last branch fires. It would then continue without the lock.
         _ = poll_fn(|_| inner.first_loss().map_or(Poll::Pending, Poll::Ready)) => None,
         value = work() => Some(value),
         _ = HoldHandle::new(inner.parts(), ()).lost() => None,
@@ -120,9 +138,10 @@ async fn until_lost<F: Future>(
     (value, inner.first_loss())
 }
 
-/// Releases one part, and returns the error if there is one within the response limit.
+/// Releases one part, but waits at most for the response timeout. Returns the error if the release fails by then.
 ///
-/// A silent server must not withhold the result for a whole lease. The release continues in the background.
+/// An ordinary unlock waits until the guard's deadline. If the server were silent, the caller would then get the result
+/// of its finished work almost a lease late. After the timeout, the release continues in the background.
 async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
     let core = Arc::clone(part.core());
     let timeout = core.clock_now().plus(core.settings.response_timeout);
@@ -132,6 +151,7 @@ async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
 /// Releases all parts. Fails if the hold was `lost` during the work, or if its release finds it gone.
 async fn release_after_work(inner: impl Holds, lost: Option<LossReason>) -> Result<(), Error> {
     let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
+    // An unlock releases the hold only if it has the last reference to it.
     drop(inner);
     let mut errors = join_all(releases).await.into_iter().flatten();
     match (lost, errors.find(Error::is_lost)) {

@@ -13,9 +13,10 @@ DECLARE
     publication pg_catalog.text;
 BEGIN
 PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
--- Installers take turns.
+-- Several processes may run this at once, so let only one install at a time.
 PERFORM pg_advisory_xact_lock(hashtextextended('lockkeeper: installing {name}', 0));
--- Keepers would queue behind an upgrade that waits for a table, as during a dump.
+-- An upgrade may have to wait for a table, for example during a dump. The requests of all keepers would then queue
+-- behind it, so it gives up soon.
 PERFORM set_config('lock_timeout', '1500ms', true);
 SELECT * INTO state FROM (
 {survey}) survey;
@@ -27,6 +28,8 @@ IF installed < {version} THEN
     ELSIF installed = 0 AND state.has_tables THEN
         RAISE duplicate_table USING MESSAGE = 'the schema {name} has the tables of another application';
     END IF;
+    -- Logical replication stops if a subscriber lacks a published table. So look for a publication that would include
+    -- the new tables.
     publication := (SELECT min(pubname::text) FROM pg_publication WHERE puballtables);
     publication := coalesce(publication, (SELECT min(pubname::text) FROM pg_publication_tables WHERE schemaname = '{name}'));
     IF publication IS NULL AND to_regclass('pg_publication_namespace') IS NOT NULL THEN

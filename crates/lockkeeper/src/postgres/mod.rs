@@ -1,17 +1,22 @@
-//! Lockkeeper's schema for PostgreSQL, and fencing inside your own transactions.
+//! The SQL that Lockkeeper installs in PostgreSQL, and fencing inside your own transactions.
 //!
-//! [`FENCE`] makes a paused holder harmless without a column in your tables. It serves locks on every store and works
-//! with every driver, so this module needs no cargo feature. The [guide](crate::guide::postgres#fencing) has an example.
+//! A holder that is paused past its deadline could still write to your database. To prevent that, run [`FENCE`] at the
+//! start of each transaction, with the guard's fencing token. It fails if a later holder has already written, and needs
+//! no extra column in your tables. The [guide](crate::guide::postgres#fencing) has an example.
+//!
+//! Fencing works for locks on every store and with every PostgreSQL driver, so this module needs no cargo feature.
 
 use crate::error::{Error, InvalidInput};
 
 /// The schema that a keeper uses unless its URL has `?lockkeeper-schema=`.
 pub const DEFAULT_SCHEMA: &str = "lockkeeper";
 
-/// The SQL that leads to each version of the schema, from 1 on. A released migration never changes.
+/// The migrations, each as a list of SQL files. The first creates version 1 of the schema, and each later one the next
+/// version. A released migration never changes.
 ///
-/// A migration may add columns and routines, and mend the bodies of routines. Clients of older versions keep running
-/// meanwhile. To retire those, a later migration drops their procedures and their function `version_N`.
+/// A migration may add columns and routines, and fix the bodies of routines. Clients of older versions must keep
+/// working, because they run side by side with new ones during a deployment. To retire an old version, a later
+/// migration drops its procedures and its function `version_N`.
 pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
     include_str!("v1/tables.sql"),
     include_str!("v1/fence.sql"),
@@ -23,12 +28,13 @@ pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
 
 /// The statement to run first in a transaction, with the lock's name (`text`) and its token (`bigint`).
 ///
-/// Fenced transactions of one name never overlap, and commit in the order of their tokens. The statement waits for an
-/// open one, and fails if one with a higher token has committed. [`is_stale`] recognises that error. A value that
-/// cannot be a token, such as `NULL` or 0, fails with SQLSTATE 22023.
+/// Fenced transactions of one name never overlap, and commit in the order of their tokens. The statement waits while
+/// another such transaction is open, and fails if one with a higher token has committed. [`is_stale`] recognises that
+/// error. A value that cannot be a token, such as `NULL` or 0, fails with SQLSTATE 22023.
 ///
 /// The server ends a fenced transaction that is idle for 30 seconds, so that a frozen holder cannot block the next one.
-/// A third argument sets another limit, in milliseconds. For another schema than the default, write its name instead.
+/// A third argument sets another timeout, in milliseconds. If you use another schema than the default, write its name
+/// in place of `lockkeeper`.
 ///
 /// ```
 /// assert_eq!(lockkeeper::postgres::FENCE, "SELECT lockkeeper.fence($1, $2)");
@@ -64,7 +70,8 @@ pub fn schema(name: &str) -> Result<String, Error> {
     script(name, &MIGRATIONS)
 }
 
-/// The statement that runs those of the migrations that a schema lacks.
+/// Builds the statement that runs each of the `migrations` that the schema `name` still lacks. Its frame is
+/// `install.sql`.
 pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error> {
     let quoted = identifier(name)?;
     let migration = |(files, version): (&&[&str], usize)| {
@@ -89,7 +96,9 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
         ))
 }
 
-/// The query for the versions of the schema with this valid name, and for whether this login may run its code.
+/// The query that finds out which versions a schema has, and whether this login can safely run its code.
+///
+/// `name` is inserted without escaping, so it must have passed `identifier`.
 pub(crate) fn survey(name: &str) -> String {
     include_str!("survey.sql").replace("{name}", name)
 }

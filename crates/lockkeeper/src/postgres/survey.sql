@@ -1,8 +1,10 @@
--- What the catalog says about the schema and this login. It runs nothing in the schema.
+-- Reports the versions of the schema, and whether this login can safely run its code. Clients run this before they call
+-- a procedure. It reads only the system catalog, and runs nothing in the schema. The struct `SchemaFacts` describes the
+-- columns.
 WITH space AS (
     SELECT oid, nspowner, nspacl FROM pg_namespace WHERE nspname = '{name}'
 ), member AS (
-    -- Only this catalog has an index by schema.
+    -- The objects in the schema. They are looked up in pg_depend, because only that catalog has an index by schema.
     SELECT classid, objid FROM pg_depend WHERE refclassid = 'pg_namespace'::regclass AND refobjid = (SELECT oid FROM space)
 ), relations AS (
     SELECT * FROM pg_class WHERE oid = ANY (ARRAY(SELECT objid FROM member WHERE classid = 'pg_class'::regclass))
@@ -17,14 +19,14 @@ WITH space AS (
     UNION SELECT relacl FROM relations
     UNION SELECT attacl FROM pg_attribute WHERE attrelid = ANY (ARRAY(SELECT oid FROM relations))
 ), authors (role, reason) AS (
-    -- Who can have written code that a call runs. The role 0 is any role.
+    -- The roles that can have written code which a call would run. The role 0 stands for any role.
     SELECT nspowner, 'owns the schema' FROM space
     UNION SELECT relowner, 'owns a table' FROM relations
     UNION SELECT proowner, 'owns a routine' FROM routines
     UNION SELECT typowner, 'owns a type' FROM types
     UNION SELECT grantee, 'was granted ' || privilege_type FROM acls, aclexplode(acl)
         WHERE privilege_type IN ('CREATE', 'TRIGGER', 'REFERENCES')
-    -- Triggers and foreign keys outlive those grants, and do not record who made them.
+    -- A trigger or a foreign key stays after the grant that allowed it is revoked, and does not record who created it.
     UNION SELECT proowner, 'owns the function of a trigger' FROM triggers, pg_proc p WHERE p.oid = tgfoid
     UNION SELECT 0, 'can have added a foreign key or a conditional trigger' FROM triggers
         WHERE tgconstrrelid <> 0 OR tgqual IS NOT NULL
@@ -38,7 +40,8 @@ WITH space AS (
     WHERE role = 0 OR NOT (rolsuper OR rolname = session_user)
     ORDER BY role, reason LIMIT 1
 ), special_roles AS (
-    -- Code can switch to every role of the login, so the current one does not matter.
+    -- The roles with special rights of which this login is a member. They all count, not only the current role, because
+    -- hostile code can switch to any of them.
     SELECT rolsuper FROM pg_roles WHERE pg_has_role(session_user, oid, 'MEMBER') AND rolname <> 'pg_database_owner'
         AND (rolsuper OR rolcreaterole OR rolbypassrls OR rolreplication OR starts_with(rolname, 'pg_'))
 )

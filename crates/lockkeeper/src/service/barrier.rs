@@ -1,4 +1,11 @@
-//! The client side of a barrier: a participant, and the heartbeat task that keeps it registered.
+//! The client side of a barrier.
+//!
+//! A barrier makes a fixed number of *participants* wait for each other. It can be used many times, and each use is a
+//! *round*. The round *opens* when the last participant has arrived, and has run its optional *action*. It *breaks* if
+//! a participant leaves before that, or if a participant's lease expires.
+//!
+//! Each participant has two parts. A background task, the [`BarrierHeartbeat`], sends all requests and renews the
+//! lease. The caller has a [`BarrierParticipant`], through which it follows the task's progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +36,12 @@ pub(crate) struct BarrierParticipant {
 /// The state of the round, as the heartbeat task reports it to the caller.
 #[derive(Clone)]
 enum RoundProgress {
+    /// The server has not yet replied to the arrival.
     Arriving,
     Waiting,
     /// This participant arrived last, and the others wait for its action.
     Acting(BarrierSeat),
+    /// The round has opened, or the wait has failed.
     Ended(Result<BarrierSeat, Error>),
     /// This participant left, which broke the round.
     Left,
@@ -48,7 +57,8 @@ pub(crate) enum BarrierEvent {
 impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
-    /// If the caller `has_timeout`, an unreachable server is retried while the caller waits and a retry is safe.
+    /// `has_timeout` says whether the caller has a wait timeout. If so, the task does not give up on an unreachable
+    /// server after `unreachable_after`. It retries until the caller leaves, as long as a retry is safe.
     #[inline]
     pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_timeout: bool) -> Self {
         let WaitQueue { core, target, .. } = queue;
@@ -80,9 +90,10 @@ impl BarrierParticipant {
         }
     }
 
-    /// Waits until the participant must act or its round ends.
+    /// Waits until the participant must run its action, or until its round ends.
     ///
-    /// `limit` counts from the arrival. A limit of zero waits only for the reply to the arrival.
+    /// `timeout` counts from the arrival. A timeout of zero waits only for the reply to the arrival. At the timeout,
+    /// the participant leaves, which breaks the round.
     pub(crate) async fn wait(&mut self, timeout: Option<Duration>) -> Result<BarrierEvent, Error> {
         use RoundProgress::{Acting, Arriving, Ended, Left};
         let heartbeat = Arc::clone(&self.heartbeat);
@@ -98,7 +109,7 @@ impl BarrierParticipant {
             Some(Ended(result)) => return result.map(BarrierEvent::Opened),
             _ => self.leave(),
         }
-        // The round may have opened at the last moment.
+        // The round may have opened just before the participant left. Wait briefly for the reply that says so.
         let left = self.reaches(|now| matches!(now, Left | Ended(_)));
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
@@ -152,13 +163,15 @@ struct BarrierHeartbeat {
     lease: Terms,
     has_timeout: bool,
     should_open: SetOnce<()>,
-    /// Its value delays the exit of the process until the participant and its task are gone.
+    /// Set when the caller leaves. The value delays the exit of the process until the participant and its task are
+    /// gone.
     should_leave: SetOnce<Option<Unflushed>>,
 }
 
 impl BarrierHeartbeat {
+    /// Takes part in the round until it ends, the caller leaves or the keeper closes. Sends the progress to `report`.
     async fn run(&self, report: &watch::Sender<RoundProgress>) {
-        // Leaving comes first, so that a caller that has gone does not complete a round.
+        // The branch for leaving comes first. If the caller is already gone, its arrival must not open the round.
         let result = tokio::select! {
             biased;
             _ = self.should_leave.wait() => {
@@ -225,10 +238,10 @@ impl BarrierHeartbeat {
         }
     }
 
-    /// Sends an operation until the server answers it.
+    /// Sends an operation, and retries it until the server replies or the retry deadline passes.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        // A caller with a time limit leaves by itself.
+        // A caller with a wait timeout ends these retries itself, by leaving.
         let wait_timeout = if self.has_timeout {
             WaitTimeout::Within(Duration::MAX)
         } else {
@@ -242,7 +255,8 @@ impl BarrierHeartbeat {
 
     /// Leaves the barrier, and returns how the round ended if the server replies.
     ///
-    /// The first reply is final, because the server refuses a late arrival of a participant that has left.
+    /// Unlike the release of a lock, this needs only one reply. The server remembers that the participant has left, and
+    /// does not admit a delayed arrival of it.
     async fn leave(&self) -> Option<RoundProgress> {
         let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
         let _running = core.revocations.begin();
@@ -261,7 +275,7 @@ impl BarrierHeartbeat {
                 ParticipantState::Broken if !leave.requests.is_open() => RoundProgress::Ended(Err(self.broken())),
                 _ => RoundProgress::Left,
             }),
-            // The lease has expired by now.
+            // The retries have lasted for the whole lease, so the participant has expired on the server.
             Err(FailureStreak { error, .. }) if error.is_transient() => None,
             Err(FailureStreak { error, .. }) => {
                 tracing::warn!(name = %target.name, ?error, "cannot leave the barrier before the lease expires");

@@ -1,4 +1,4 @@
-//! The runtime for a keeper's background tasks.
+//! The tokio runtime on which a keeper runs its background tasks. With a server, this is *the keeper's thread*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,16 @@ use tokio::time::Sleep;
 
 /// Runs renewals, revocations and dispatchers.
 ///
-/// With a server it has its own thread, so that neither blocking user code nor the end of the user's runtime can stop
-/// these tasks. The embedded engine does not need that. It uses the runtime in which it was created, whose clock may be
-/// paused.
+/// A keeper with a server gives its executor a thread of its own. Then neither blocking user code nor the end of the
+/// user's runtime can stop these tasks. An embedded keeper uses the runtime in which it was created, so that it follows
+/// a test that pauses that runtime's clock.
 #[derive(Debug)]
 pub(crate) struct Executor {
     handle: Handle,
+    /// Ends the executor's own thread. `None` if the executor uses an existing runtime.
     stop: Option<Arc<Notify>>,
-    /// Whether requests need no runtime, so that a task can begin on the thread that spawns it.
+    /// Whether a short task may begin on the thread that spawns it. True for the embedded engine, whose steps need no
+    /// I/O.
     is_eager: bool,
 }
 
@@ -65,18 +67,22 @@ impl Executor {
         executor
     }
 
-    /// Whether requests go to a server, and do so even while the caller's thread is blocked.
+    /// Whether the executor sends requests to a server from its own thread.
+    ///
+    /// Only then can another thread block until a release is answered (`service/flush.rs`).
     pub(super) const fn sends_from_own_thread(&self) -> bool {
         self.stop.is_some() && !self.is_eager
     }
 
-    /// A tokio timer. Outside a runtime, this executor drives it.
+    /// Creates a tokio timer. If the calling thread has no runtime, the executor's runtime drives the timer.
     pub(crate) fn sleep(&self, span: Duration) -> Sleep {
         let _context = Handle::try_current().is_err().then(|| self.handle.enter());
         tokio::time::sleep(span)
     }
 
-    /// Spawns a task that mostly ends with its first request. An eager executor tries to finish it at once.
+    /// Spawns a task that usually ends with its first request, such as a release.
+    ///
+    /// An eager executor first polls the task on the calling thread, and spawns it only if it is not finished then.
     pub(super) fn spawn_short(&self, mut task: BoxFuture<'static, ()>) {
         if !self.is_eager || (&mut task).now_or_never().is_none() {
             self.handle.spawn(task);

@@ -1,9 +1,13 @@
-//! Keeps a process alive until the releases that it has left to the keeper's thread are answered.
+//! Keeps a process from exiting before its background releases are answered.
 //!
-//! That thread dies with the process. Waiting when the keeper is dropped would not be enough, because a guard may
-//! outlive its keeper, and a static keeper is never dropped. It would also stall a runtime that goes on. So a thread
-//! that starts a release waits for it when that thread ends. The process in turn waits for the destructors of its main
-//! thread, and a tokio runtime waits for its workers.
+//! Dropping a guard does not wait for the server. It leaves the release to the keeper's thread, which dies with the
+//! process. If `main` returned right after the drop, the release might never be sent, and the lock would stay until its
+//! lease expires.
+//!
+//! It is not enough to wait when the keeper is dropped. A guard may outlive its keeper, and a static keeper is never
+//! dropped. Such a wait would also stall a runtime that keeps running. So instead, a thread that has started a release
+//! waits for it when that thread ends, in the destructor of a thread-local value. This delays the exit, because the
+//! process runs the destructors of its main thread, and a tokio runtime waits for its workers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -47,9 +51,9 @@ pub(crate) struct Flush {
 #[derive(Debug, Default)]
 struct FlushState {
     last_serial: u64,
-    /// The end of each release's time limit, by serial number.
+    /// The pending releases by serial number, each with the time at which threads stop waiting for it.
     pending: BTreeMap<u64, Instant>,
-    /// Notifying a `Condvar` is a system call even if no thread waits.
+    /// The number of waiting threads. If it is zero, the `Condvar` is not notified, which saves a system call.
     blocked_threads: usize,
     has_given_up: bool,
 }
@@ -64,12 +68,16 @@ impl Flush {
         })
     }
 
-    /// Whether this is a forked child. It lacks the keeper's thread, which may have left the state locked.
+    /// Whether this process is a forked child of the one that created the keeper.
+    ///
+    /// A child must not wait. It has no keeper's thread, and that thread may have had the state locked during the fork.
     pub(crate) fn is_inherited(&self) -> bool {
         self.fork.clone().detected_fork()
     }
 
-    /// Makes the end of this thread wait until the returned value is dropped. Returns `None` if flushing is off.
+    /// Registers a release. When the calling thread ends, it waits until the returned value is dropped.
+    ///
+    /// Returns `None` if flushing is turned off, or in a forked child.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Unflushed> {
         self.begin_within(Duration::ZERO)
     }
@@ -88,6 +96,7 @@ impl Flush {
         Some(Unflushed(Arc::clone(self), serial))
     }
 
+    /// Makes the calling thread wait, when it ends, for the releases up to `serial`.
     fn wait_at_thread_end(self: &Arc<Self>, serial: u64) {
         // Windows runs these destructors under its loader lock, where a thread must not wait for another.
         if !cfg!(windows) {
@@ -106,7 +115,9 @@ impl Flush {
         self.changed.notify_all();
     }
 
-    /// Ignores later releases, because a busy keeper always has some.
+    /// Blocks until each release up to `serial` is answered or has timed out.
+    ///
+    /// It ignores later releases. A keeper under load always has some, so the wait might never end.
     fn wait_up_to(&self, serial: u64) {
         let mut state = lock(&self.state);
         let time_left = |(_, end): (&u64, &Instant)| end.checked_duration_since(Instant::now());
@@ -120,7 +131,7 @@ impl Flush {
     }
 }
 
-/// One pending release, with its serial number.
+/// One pending release, with its serial number. Dropping it tells the waiting threads that the release is done.
 #[derive(Debug)]
 pub(crate) struct Unflushed(Arc<Flush>, u64);
 
@@ -135,7 +146,9 @@ impl Drop for Unflushed {
     }
 }
 
-/// Makes the thread that drops the keeper's last clone wait. That covers the releases of threads that never end.
+/// Makes the thread that drops the keeper's last clone wait for all releases so far.
+///
+/// This covers the releases of threads that never end, and whose destructors therefore never run.
 #[derive(Debug)]
 pub(crate) struct FlushOnDrop(pub(crate) Arc<Flush>);
 
@@ -145,6 +158,7 @@ impl Drop for FlushOnDrop {
             return;
         }
         let serial = lock(&self.0.state).last_serial;
+        // Blocking here could stall a runtime, so in async code the wait is deferred to the end of the thread.
         if tokio::task::try_id().is_some() || (MAIN_THREAD_FLUSHES && Handle::try_current().is_ok()) {
             self.0.wait_at_thread_end(serial);
         } else {

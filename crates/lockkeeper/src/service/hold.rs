@@ -1,4 +1,8 @@
-//! A hold: a grant with its deadline, from acquisition to release or loss.
+//! The client's record of a lock that it holds, from the grant to the release or loss.
+//!
+//! A [`Hold`] knows its deadline, and so can say by the local clock alone whether it is still valid. The wait queue
+//! creates it from a grant. `service/renewal.rs` moves its deadline with each confirmed renewal, and the guards read
+//! its state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -40,27 +44,34 @@ pub enum Unlocked {
     Ended,
 }
 
-/// A grant that this process holds. Guards that follow each other by local hand-off share its state and deadline.
+/// A grant that this process holds.
+///
+/// After a local hand-off, the next guard uses the same `Hold`, and so has the same state and deadline.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(super) grant: Grant,
-    /// Orders holds that are due at the same time, so that runs in virtual time repeat exactly.
+    /// Breaks ties between holds whose renewals are due at the same time, so that runs in virtual time replay exactly.
     pub(super) serial: u64,
-    /// When `max_hold` is reached; [`Moment::MAX`] without that limit.
+    /// When `max_hold` is reached. [`Moment::MAX`] if the hold has no `max_hold`.
     pub(super) max_deadline: AtomicMoment,
     /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
     pub(super) is_provisional: bool,
-    /// False while a guard waits to be picked up by its caller. The hold is not renewed during that time.
+    /// False from when a waiter is given a guard until its future is polled and takes it.
+    ///
+    /// The hold is not renewed during that time, because that future may never be polled again.
     pub(super) is_picked_up: AtomicBool,
-    /// True during an upgrade. The server may then report the hold as gone although it is not lost.
+    /// True while a read hold is being upgraded.
+    ///
+    /// The upgrade replaces the read hold on the server. A renewal may then find it gone, which is not a loss.
     pub(super) is_converting: AtomicBool,
-    /// The time under which the hold was last put on the renewal schedule.
+    /// When the next renewal is due. It is a part of the hold's key in the renewal schedule.
     pub(super) renewal_due: AtomicMoment,
     pub(super) renewals: RenewalRecord,
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
     fork: forkguard::Guard,
     deadline: AtomicMoment,
+    /// When the state becomes `Doubtful`, unless a renewal is confirmed first.
     doubtful_from: AtomicMoment,
     longest_lease_ms: AtomicU64,
     /// Set when the hold ends: to the reason of its loss, or to `None` if it was released.
@@ -113,7 +124,7 @@ impl Hold {
         &self.grant.attempt.spec
     }
 
-    /// Like [`state`](Self::state), but lost in a forked child. This is the state that users see.
+    /// The state that users see. It is [`state`](Self::state), except that the hold is lost in a forked child.
     pub(crate) fn state_here(&self, now: Moment) -> HoldState {
         if self.is_of_this_process() {
             self.state(now)
@@ -144,7 +155,10 @@ impl Hold {
         }
     }
 
-    /// Why the deadline has passed. A hold in a session depends on the session's heartbeats.
+    /// Explains why the deadline has passed.
+    ///
+    /// If renewals or the session's heartbeats have been failing, that is the reason, unless a fixed lease has simply
+    /// run out.
     #[cold]
     fn why_expired(&self, now: Moment) -> LossReason {
         let is_used_up = !self.is_renewed() && now >= self.deadline.get();
@@ -183,6 +197,8 @@ impl Hold {
     }
 
     /// Whether a release that is sent `now` still undoes the grant.
+    ///
+    /// The permits of a counting semaphore have no owner, and the server remembers their grant only for a while.
     pub(super) fn can_be_undone(&self, now: Moment) -> bool {
         self.target().spec.is_leased() || now.since(self.grant.since) < RETRY_WINDOW
     }
@@ -220,7 +236,9 @@ impl Hold {
         }
     }
 
-    /// Records a confirmed renewal that was sent at `sent`. The deadline only rises, and never after a loss.
+    /// Records a confirmed renewal that was sent at `sent`, and on which the holder may rely for `trusted`.
+    ///
+    /// The deadline never moves back. A lost hold stays lost, because its holder may already have been told.
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
         if !self.is_lost(now) {
             let deadline = sent.plus(trusted).min(self.max_deadline.get());
@@ -265,7 +283,7 @@ impl Hold {
         &self.grant.attempt.step.requests.pace
     }
 
-    /// The time limit for the next request of this hold.
+    /// The timeout for the next request of this hold.
     pub(super) fn request_timeout(&self, response_timeout: Duration) -> Duration {
         self.pace().timeout(response_timeout, self.spec().terms.lease.duration())
     }

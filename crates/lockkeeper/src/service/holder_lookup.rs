@@ -1,6 +1,7 @@
-//! Finds the holder for the error of a wait that is about to time out.
+//! Finds out who holds a lock, so that the error of a timed-out wait can name the holder.
 //!
-//! The lookup runs in the background shortly before the deadline, so it never delays the caller.
+//! A request after the timeout would make the call return late. So the lookup runs in the background shortly before the
+//! timeout, and the error includes the result only if it has arrived by then.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::engine::{Inspect, ConnectionKind, Target};
 /// Shorter waits get no lookup. They are typical of retry loops, and leave little time for a reply.
 const MIN_WAIT: Duration = Duration::from_millis(100);
 
-/// The longest time between the lookup and the deadline.
+/// How long before the wait's deadline the lookup starts, at most.
 const MAX_LEAD: Duration = Duration::from_millis(250);
 
 /// How long the result of a lookup is reported. The waiters for one name share it.
@@ -27,10 +28,11 @@ const MAX_LOOKUPS: usize = 10;
 pub(super) struct HolderLookup {
     name: Name,
     started: Moment,
+    /// The description of the holders, once the reply has arrived. The inner `None` means that the object was free.
     held_by: Arc<OnceLock<Option<String>>>,
 }
 
-/// When a wait looks up the holder. Returns `deadline` if it does not.
+/// When a wait from `started` to `deadline` should look up the holder. Returns `deadline` if it is too short for that.
 pub(super) fn lookup_time(started: Moment, deadline: Moment) -> Moment {
     match deadline.since(started) {
         timeout if timeout < MIN_WAIT => deadline,

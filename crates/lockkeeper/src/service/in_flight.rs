@@ -1,4 +1,7 @@
-//! Tracks unfinished work, so that later calls and a closing keeper can wait for it.
+//! Tracks unfinished work, so that other code can wait for it.
+//!
+//! A new attempt waits for the [`InFlightReleases`] of its name. A closing keeper waits until each [`TaskCount`] is
+//! zero.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,9 +16,10 @@ use crate::engine::Target;
 
 /// The releases that await their first reply, by name.
 ///
-/// A release and the next attempt may use different connections, so the server may run them in either order. A direct
-/// attempt therefore waits for all earlier releases of its name, whichever kind of object sent them. For example, a
-/// writer waits for a reader that was just dropped.
+/// A release and the next attempt may use different connections, so the server may run them in either order. A caller
+/// that drops a guard and calls `try_lock` could then find its own old lock busy. A direct attempt therefore waits for
+/// all earlier releases of its name, whichever kind of object sent them. For example, a writer waits for the release of
+/// a reader that was just dropped.
 #[derive(Debug, Default)]
 pub(super) struct InFlightReleases {
     next_serial: AtomicU64,
@@ -25,6 +29,7 @@ pub(super) struct InFlightReleases {
 
 #[derive(Debug)]
 struct ReleaseEvents {
+    /// When attempts stop waiting for this release.
     overdue: Moment,
     ended: SetOnce<()>,
 }
@@ -32,7 +37,8 @@ struct ReleaseEvents {
 impl InFlightReleases {
     /// Registers a release until the returned value is dropped.
     ///
-    /// Nobody waits for it once it is `overdue`. That is for a release in a future that may never be polled again.
+    /// Attempts wait for the release only until `overdue`. An `unlock` sends its release from the caller's future,
+    /// which may never be polled again, and must not block the name forever.
     pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, overdue: Moment) -> PendingRelease {
         let serial = self.next_serial.fetch_add(1, Ordering::AcqRel);
         let events = Arc::new(ReleaseEvents {
@@ -48,10 +54,12 @@ impl InFlightReleases {
         }
     }
 
+    /// Whether a release of this name is in flight.
     pub(super) fn includes(&self, name: &Name) -> bool {
         self.latest(name, u64::MAX).is_some()
     }
 
+    /// The latest release of this name whose serial number is below `before`.
     fn latest(&self, name: &Name, before: u64) -> Option<(u64, Arc<ReleaseEvents>)> {
         let releases = lock(&self.releases);
         let ((_, serial), events) = releases.range((name.clone(), 0)..(name.clone(), before)).next_back()?;
@@ -63,7 +71,8 @@ impl Core {
     /// Waits for the releases of the target's name that are pending now.
     pub(super) async fn releases_settled(&self, target: &Target) {
         let mut before = self.releases.next_serial.load(Ordering::Acquire);
-        // The latest usually ends last. So a caller keeps no list, and is woken seldom.
+        // Wait for the newest release first. It usually ends last, so the caller is rarely woken more than once, and
+        // needs no list of the others.
         while let Some((serial, release)) = self.releases.latest(&target.name, before) {
             self.timeout_at(release.overdue, release.ended.wait()).await;
             before = serial;
@@ -71,7 +80,7 @@ impl Core {
     }
 }
 
-/// One of the [`InFlightReleases`]. Dropping it ends the release.
+/// The registration of one release in [`InFlightReleases`]. Dropping it wakes the attempts that wait for the release.
 pub(super) struct PendingRelease {
     all: Arc<InFlightReleases>,
     target: Arc<Target>,

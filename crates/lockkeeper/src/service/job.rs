@@ -1,11 +1,11 @@
 //! One call of a scheduled job: its period, its wait for the lock, and the reads and writes of its mark.
 //!
-//! A job consists of two things on the server. An ordinary mutex keeps its runs apart. A *mark* beside that mutex holds
-//! the start of the latest period whose run is recorded. A call runs the job if it holds the mutex, and the mark has not
-//! reached the call's period.
+//! A job consists of two things on the server. An ordinary mutex keeps its runs from overlapping. A *mark* beside that
+//! mutex stores the start of the latest period whose run has succeeded. A call runs the job if it holds the mutex, and
+//! the mark has not reached the call's period. `object/job.rs` has the public API, and runs the work.
 //!
-//! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a recorded
-//! run is never repeated, and a run that ends without a record is left to the next holder.
+//! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run that is
+//! recorded in the mark never happens twice. If a run ends without that record, the next holder runs the job.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -26,19 +26,24 @@ use crate::error::{Error, InvalidInput, Refusal};
 const MIN_PERIOD: Duration = Duration::from_secs(1);
 const MAX_PERIOD: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
-/// How early a timer may fire and still count for the period that is about to begin. A tenth of the period limits this.
+/// How early a call may come and still count for the period that is about to begin. It is at most a tenth of the
+/// period.
+///
+/// A timer for 12:00:00 may fire just before that time. The call would otherwise count for the previous period.
 const EARLY_TIMER_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// A mark expires after this many periods, so that a mark from a clock far ahead does not stop the job for good.
 const PERIODS_PER_MARK: u32 = 3;
 
-/// The shortest life of a mark. A caller of a short period may be delayed by many periods, and must still find it.
+/// The shortest TTL of a mark. If the period is short, a caller may be late by many periods, and must still find the
+/// mark.
 const MIN_MARK_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// One call of a job, whose period is fixed.
 pub(crate) struct JobCall {
     /// The queue of the job's mutex.
     queue: Arc<WaitQueue>,
+    /// The target of the operations that read and write the mark.
     mark: Arc<Target>,
     period: Duration,
     /// The start of the call's period, in Unix milliseconds.
@@ -46,7 +51,7 @@ pub(crate) struct JobCall {
 }
 
 impl JobCall {
-    /// Begins a call for the period that contains `due`, or else the present time.
+    /// Begins a call for the period that contains `due`. Without `due`, the period is that of the current time.
     pub(crate) fn begin(queue: &Arc<WaitQueue>, period: Duration, due: Option<SystemTime>) -> Result<Self, Error> {
         let core = &queue.core;
         if !(MIN_PERIOD..=MAX_PERIOD).contains(&period) {
@@ -81,17 +86,21 @@ impl JobCall {
         (self.period * PERIODS_PER_MARK).max(MIN_MARK_TTL)
     }
 
-    /// Shortens a wait, so that no mark can be written and expire unseen during it. A tenth allows for clock drift.
+    /// Caps a wait timeout at nine tenths of the mark's TTL. The last tenth allows for clock drift.
+    ///
+    /// During a longer wait, another replica could run the job, and its mark could expire before this caller reads it.
+    /// The caller would then run the job a second time.
     pub(crate) fn limit_to_mark_ttl(&self, wait_timeout: &mut WaitTimeout) {
         if let WaitTimeout::Within(wait) = wait_timeout {
             *wait = (self.mark_ttl() * 9 / 10).min(*wait);
         }
     }
 
-    /// Acquires the job's lock. Returns `None` if the period's run is recorded, so that the caller skips.
+    /// Acquires the job's lock. Returns `None` if the period's run is already recorded, and the caller should skip the
+    /// job.
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
-        // Each request gets the usual time for a silent server, but all of them share the caller's timeout.
+        // The reads and the acquire each get a new retry deadline, but all of them end at the caller's wait timeout.
         let deadline = core.settings.retry_deadline(request.wait_timeout, core.now()).deadline;
         let retry_deadline = || core.settings.retry_deadline(request.wait_timeout, core.now()).at_most(deadline);
         // Without this read, a late caller would wait for the lock, perhaps behind the run of the next period.
@@ -114,7 +123,10 @@ impl JobCall {
         }
     }
 
-    /// Ends a wait for a busy lock after one period. It does not end a wait for a slow or failing server.
+    /// Returns a timeout error once the lock has been busy for one period. This bounds a call without a wait timeout.
+    ///
+    /// It does not return while the cause of the wait is a slow or failing server. The wait queue reports that by
+    /// itself.
     async fn stays_busy(&self) -> Error {
         let (core, started) = (self.core(), self.core().now());
         let deadline = started.plus(self.period);
@@ -146,9 +158,10 @@ impl JobCall {
         }
     }
 
-    /// Raises the mark to the call's period. The caller stops this if the hold is lost.
+    /// Raises the mark to the call's period. The caller cancels this future if the hold is lost.
     ///
-    /// It retries for at most one lease, because a server may confirm renewals and still refuse the mark.
+    /// The retries also end after about one lease. A server may accept renewals and still refuse to write the mark, so
+    /// the hold alone might never end them.
     pub(crate) async fn record(&self, guard: &GuardInner) -> Result<(), Error> {
         let (core, hold, now) = (self.core(), &guard.hold, self.core().now());
         let action = Action::RaiseMark {
@@ -168,8 +181,9 @@ impl JobCall {
 }
 
 impl Core {
-    /// Starts the task that records a success and releases the lock. Closing the keeper waits for it, and so does the
-    /// exit of the process.
+    /// Starts the task that records a successful run and then releases the lock.
+    ///
+    /// Closing the keeper waits for this task, and so does the exit of the process.
     pub(crate) fn spawn_recording(&self, task: BoxFuture<'static, ()>) {
         let pending = (self.recordings.begin(), self.flush.begin());
         self.executor.spawn_short(Box::pin(async move {
@@ -187,7 +201,10 @@ fn period_start(time: Duration, period: Duration) -> Option<i64> {
         .filter(|start| *start < MARK_LIMIT)
 }
 
-/// Whether a failed write of the mark is retried. Giving up repeats the whole job, so more errors count than usual.
+/// Whether a failed write of the mark is retried.
+///
+/// Without the mark, another replica runs the whole job again. So this accepts more errors than just the transient
+/// ones.
 fn may_pass(error: &StepError) -> bool {
     error.is_transient()
         || matches!(

@@ -1,6 +1,10 @@
-//! The metrics of a keeper: its own totals, and what it records through the `metrics` facade.
+//! The metrics of a keeper.
 //!
-//! A test checks the table in `guide/observing.md` against this file.
+//! Each event is counted twice: in the keeper's own totals, and through the facade of the `metrics` crate. The
+//! application installs a *recorder* behind that facade, such as a Prometheus exporter. It may do so after it has
+//! created the keeper, so [`Meters`] notices a new recorder and passes the earlier totals to it.
+//!
+//! A test compares the table in `guide/observing.md` with this file.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +23,7 @@ pub(crate) enum Counted {
     Failed,
     LocalHandoff,
     Revocation,
-    /// The label of the reason.
+    /// A hold was lost. The value is the label of the reason.
     Lost(&'static str),
 }
 
@@ -32,7 +36,8 @@ impl Counted {
     }
 }
 
-/// The handles of one recorder. They are kept, because a lookup costs more than a local hand-off.
+/// The counters and histograms of one recorder. They are cached, because looking one up costs more than a local
+/// hand-off.
 #[derive(Debug)]
 pub(super) struct MetricHandles {
     counters: Vec<Counter>,
@@ -76,8 +81,9 @@ pub(crate) struct Meters {
 
 impl Meters {
     pub(super) fn new() -> Self {
-        // The facade does not report whether a recorder is installed, but its placeholder has no fields. A real
-        // recorder without fields works too, because nothing replaces it.
+        // The facade does not report whether a recorder is installed. But its placeholder has size zero, so a recorder
+        // of that size may be the placeholder. Mistaking a real recorder for it is harmless, because nothing replaces a
+        // real one.
         let placeholder = with_recorder(|recorder| (size_of_val(recorder) == 0).then(|| address_of(recorder)));
         Self {
             totals: Counted::all().map(|_| AtomicU64::new(0)).collect(),
@@ -106,7 +112,8 @@ impl Meters {
 
     pub(super) fn count(&self, event: Counted) {
         if let Some(index) = Counted::all().position(|known| known == event) {
-            // In the other order, a new recorder would receive this event twice.
+            // `handles` passes the totals to a new recorder. If the total rose first, that recorder would get this
+            // event twice.
             self.handles().counters[index].increment(1);
             self.totals[index].fetch_add(1, Ordering::Relaxed);
         }

@@ -1,8 +1,14 @@
-//! The services that all objects share: the wait queue, retries, renewal and revocation.
+//! The services that all objects share: waiting, retries, renewal and clean-up.
 //!
-//! [`Core`] ties them together for one keeper. To follow a lock call, start at [`WaitQueue::acquire`].
+//! The handles in `object/` call these services, and the services send steps to the engine. [`Core`] holds their state
+//! for one keeper. To follow a lock call, start at [`WaitQueue::acquire`](wait_queue::WaitQueue::acquire).
 //!
-//! [`WaitQueue::acquire`]: wait_queue::WaitQueue::acquire
+//! The services use these terms:
+//!
+//! - A *try* is a call that does not wait for a busy object, such as `try_lock`.
+//! - The *wait timeout* is how long a caller is willing to wait for the object.
+//! - The *retry deadline* is when a call stops retrying failed requests (`base/timeouts.rs`).
+//! - The *deadline clock* is the clock on which all deadlines are measured (`base/clock.rs`).
 
 pub(crate) mod attempt;
 pub(crate) mod barrier;
@@ -71,28 +77,34 @@ pub(crate) struct Core {
     pub(crate) revocations: Arc<TaskCount>,
     /// The heartbeat tasks of barrier participants. They leave their barriers when the keeper closes.
     pub(crate) barrier_waits: Arc<TaskCount>,
+    /// Delays the exit of the process until the background releases are answered.
     pub(crate) flush: Arc<Flush>,
+    /// The description of this process that is stored on the server.
     pub(crate) own_record: Arc<OwnRecord>,
     process_cache: Mutex<ProcessCache>,
     holder_lookups: Mutex<Vec<HolderLookup>>,
     /// The latest transient error of any request.
     pub(crate) last_failure: Mutex<Option<StepError>>,
+    /// The background searches of callers that wait for any one of several mutexes.
     searches: Searches,
-    /// The tasks that run work for `carry`.
+    /// The tasks that run the user's work for a call of `carry`.
     pub(crate) carried: Arc<TaskCount>,
     /// The tasks that record the success of a job, and then release its lock.
     pub(crate) recordings: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
+    /// The releases that later attempts on the same name must not overtake.
     releases: Arc<InFlightReleases>,
+    /// Limits the requests in flight to each server.
     traffic: Arc<TrafficTable>,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
     closed: Arc<SetOnce<()>>,
 }
 
-/// The time of one keeper: real time with a server, or the virtual time of the embedded engine.
+/// The source of time for one keeper: real time with a server, or the virtual time of the embedded engine.
 ///
-/// Virtual time moves in jumps, so it needs to know what is due and who is still at work.
+/// Tests move virtual time in jumps. It must not jump over a renewal, or advance while a blocking caller is still
+/// running. So the services announce both to it.
 pub(crate) trait Timebase: fmt::Debug + Send + Sync {
     /// Reads the deadline clock, after running any renewals that a jump has passed.
     fn now(&self) -> Moment;
@@ -112,7 +124,7 @@ pub(crate) trait Timebase: fmt::Debug + Send + Sync {
     fn add_thread(&self, _thread: &Arc<ParkedThread>) {}
 }
 
-/// Time that passes by itself.
+/// Real time, which is read from the engine's clock.
 #[derive(Debug)]
 struct RealTime(Arc<dyn Clock>);
 
@@ -126,7 +138,7 @@ impl Timebase for RealTime {
     }
 }
 
-/// The time limits and options of a keeper.
+/// The timeouts and options of a keeper.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// The addresses in the URL, for errors that no single connection reports.
@@ -134,14 +146,14 @@ pub(crate) struct Settings {
     pub(crate) prefix: Prefix,
     /// The layout of mutexes and jobs whose handles set none.
     pub(crate) layout: Layout,
-    /// How long one request may take before its outcome counts as unknown. After a slow one, the next gets longer.
+    /// The timeout of one request, after which its outcome counts as unknown. It grows after a slow request.
     pub(crate) response_timeout: Duration,
-    /// How long a call without its own time limit retries an unreachable server.
+    /// How long a call without a wait timeout retries an unreachable server.
     pub(crate) unreachable_after: Duration,
     /// How long a background release may delay the exit of the process.
     pub(crate) flush_timeout: Duration,
     pub(crate) handoff: HandoffBudget,
-    /// How long a guard is reserved for a caller whose future is not polled.
+    /// How long a waiter has to pick up its guard. If its future is not polled in that time, the queue takes it back.
     pub(crate) pickup_timeout: Duration,
     /// How long a fair mutex keeps the queue entry of a silent waiter.
     pub(crate) fair_grace: Duration,
@@ -149,7 +161,7 @@ pub(crate) struct Settings {
     pub(crate) yield_time: Duration,
     /// The longest sleep of a waiter with a confirmed subscription.
     pub(crate) recheck: Duration,
-    /// The longest sleep of a waiter without one.
+    /// The longest sleep of a waiter without a confirmed subscription.
     pub(crate) recheck_unsubscribed: Duration,
     /// The longest sleep in the plain layout, where other clients release without a signal.
     pub(crate) recheck_plain: Duration,
@@ -160,7 +172,10 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// The patience of a call that began at `started`.
+    /// The retry deadline of a call that began at `started`.
+    ///
+    /// A call with a wait timeout retries until that timeout. Other calls retry until the server has been silent too
+    /// long.
     pub(crate) fn retry_deadline(&self, wait_timeout: WaitTimeout, started: Moment) -> RetryDeadline {
         match wait_timeout {
             WaitTimeout::Try => RetryDeadline::for_silence(self.response_timeout.min(self.unreachable_after), started),
@@ -170,7 +185,7 @@ impl Settings {
     }
 }
 
-/// How often and how long a process may hand a lock off locally.
+/// The hand-off budget: how often and for how long a process may hand a lock off locally before it must release it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffBudget {
     pub(crate) count: u32,
@@ -180,7 +195,8 @@ pub(crate) struct HandoffBudget {
 impl HandoffBudget {
     /// The number of fencing tokens to reserve for local hand-offs.
     ///
-    /// Tokens follow the server's time in microseconds. More than one token per microsecond would outrun it.
+    /// Tokens follow the server's time in microseconds. So the block has at most one token for each microsecond of the
+    /// budget. Otherwise the tokens of a contended lock could run ahead of that time.
     fn block(&self) -> u32 {
         let microseconds = u32::try_from(self.time.as_micros()).unwrap_or(u32::MAX);
         self.count.min(microseconds).max(1)
@@ -188,7 +204,8 @@ impl HandoffBudget {
 }
 
 impl Default for HandoffBudget {
-    /// Well below [`Settings::yield_time`], so that a few contending processes get the lock in rotation.
+    /// The default time is well below [`Settings::yield_time`], so that a few contending processes get the lock in
+    /// turn.
     fn default() -> Self {
         Self {
             count: 4_000,
@@ -226,6 +243,7 @@ impl Core {
         Self::in_time(time, id, engine, executor, settings)
     }
 
+    /// Creates a core with the given source of time.
     pub(crate) fn in_time(
         time: Arc<dyn Timebase>,
         id: ProcessId,
@@ -297,13 +315,15 @@ impl Core {
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
-        // An unanswered request can run until its time limit, which is longest on a slow server.
+        // An unanswered request may still run, and restart the lease, until its timeout. Assume the longest timeout.
         let lease = Duration::from_millis(lease_ms);
         let longest_timeout = timeout_after(Duration::MAX, self.settings.response_timeout, lease);
         self.clock_now().plus(longest_timeout).plus(lease)
     }
 
-    /// Starts a task with the user's work, and counts it in [`carried`](Self::carried) of this keeper and of `others`.
+    /// Starts a task with the user's work.
+    ///
+    /// The task counts in [`carried`](Self::carried) of this keeper, and of the `others` whose locks it also uses.
     #[inline]
     pub(crate) fn carry(&self, others: &[Arc<Self>], task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let mut counts = vec![&self.carried];
@@ -328,7 +348,7 @@ impl Core {
         self.closed.get().map_or(Ok(()), |()| Err(Error::Closed))
     }
 
-    /// Asks the engine how it serves an object.
+    /// Completes a target with the engine's support for it.
     fn adapted(&self, mut target: Target) -> Arc<Target> {
         target.support = self.engine.support(&target);
         Arc::new(target)
@@ -338,7 +358,7 @@ impl Core {
     pub(crate) fn check(&self, target: &Target) -> Result<(), Error> {
         self.check_open()?;
         let kind = target.spec.kind;
-        target.support.refusal.map_or(Ok(()), |detail| {
+        target.support.unsupported.map_or(Ok(()), |detail| {
             Err(Error::Unsupported {
                 kind,
                 detail: detail.to_owned(),
@@ -358,7 +378,9 @@ impl Core {
 }
 
 impl Drop for Core {
-    /// Guards and revocations keep the core alive, so nothing is held any more.
+    /// Removes the keeper's session or process record from the server.
+    ///
+    /// Guards and revocations keep the core alive, so nothing is held by the time it is dropped.
     fn drop(&mut self) {
         if let Some(closed) = self.leave_server() {
             self.executor.stop_after(closed);

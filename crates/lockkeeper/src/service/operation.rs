@@ -1,4 +1,7 @@
-//! Steps that acquire nothing, such as counting down a latch or inspecting a name.
+//! Sends the steps that acquire nothing, such as counting down a latch or inspecting a name.
+//!
+//! These steps need no wait queue and no guard. The handles call [`operate`], which retries, or [`ask_once`], which
+//! does not.
 
 use std::sync::Arc;
 
@@ -14,10 +17,10 @@ use crate::base::name::Name;
 use crate::engine::{Action, Answer, ConnectionKind, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
-/// Performs an operation, retrying through `unreachable_after` of an outage.
+/// Performs an operation, and retries it until the server has been unreachable for `unreachable_after`.
 ///
-/// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped,
-/// it is unknown whether the operation ran.
+/// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped, it
+/// is unknown whether the operation ran. `doing` names the action in an error message.
 pub(crate) async fn operate(
     core: &Arc<Core>,
     target: &Arc<Target>,
@@ -36,7 +39,9 @@ pub(crate) async fn operate(
 /// A running operation. It is boxed so that its code is compiled once, not in each crate that awaits it.
 type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>;
 
-/// Like [`operate_until`] for a caller's operation, which queues in the client if too many are in flight.
+/// Like [`operate_until`], but respects the limit on requests in flight (`service/traffic.rs`).
+///
+/// Normally the caller's own future sends the operation. In a burst, the operation queues on the keeper's thread.
 #[inline]
 pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut retry_deadline: RetryDeadline) -> OperationFuture<'_> {
     Box::pin(async move {
@@ -55,7 +60,7 @@ pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut retry_
     })
 }
 
-/// Sends an operation, and retries transient failures for as long as the `patience` lasts.
+/// Sends an operation, and retries transient failures until `retry_deadline`.
 #[inline]
 pub(super) fn operate_until(core: &Core, connection_kind: ConnectionKind, operation: Operation, retry_deadline: RetryDeadline) -> OperationFuture<'_> {
     Box::pin(async move {
@@ -66,7 +71,7 @@ pub(super) fn operate_until(core: &Core, connection_kind: ConnectionKind, operat
     })
 }
 
-/// Performs a step without retries, for an operator who checks the result.
+/// Performs a step once, without retries. It serves inspections and forced releases, whose result an operator checks.
 pub(crate) async fn ask_once<S: TypedStep>(
     core: &Core,
     step: S,

@@ -1,4 +1,7 @@
-//! Runs futures for blocking callers by parking their thread.
+//! Runs the library's futures for the blocking API.
+//!
+//! A blocking call polls the same future as its async counterpart, on the calling thread. Between two polls the thread
+//! is parked. The keeper's executor drives the timers and connections, so the caller needs no runtime.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use super::Core;
 use super::executor::Executor;
 use crate::error::{Error, InvalidInput};
 
-/// Runs a future on this thread. The keeper's executor drives its timers and connections.
+/// Runs a future to its end on this thread. Fails if the thread is running a tokio task, and so must not block.
 pub(crate) fn block_on<F: Future>(core: &Core, future: F) -> Result<F::Output, Error> {
     check_may_block()?;
     Ok(run(&core.executor, Some(core), pin!(future)))
@@ -62,12 +65,13 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
         while !parked.woken.load(Ordering::Acquire) {
             thread::park();
         }
-        // In this order, so that the thread never looks idle in between.
+        // Set `is_polling` before `woken` is cleared. Otherwise virtual time could see the thread as idle in between.
         parked.is_polling.store(true, Ordering::Release);
         parked.woken.swap(false, Ordering::AcqRel);
     }
 }
 
+/// A thread in a blocking call, and its waker. Virtual time reads the flags to find out whether the thread is idle.
 pub(crate) struct ParkedThread {
     thread: Thread,
     woken: AtomicBool,
@@ -75,7 +79,7 @@ pub(crate) struct ParkedThread {
 }
 
 impl ParkedThread {
-    /// Whether this is another thread, which polls its future or is about to.
+    /// Whether the thread is polling its future or is about to. Always false if it is the calling thread.
     pub(crate) fn is_busy_elsewhere(&self) -> bool {
         let is_busy = self.woken.load(Ordering::Acquire) || self.is_polling.load(Ordering::Acquire);
         is_busy && self.thread.id() != thread::current().id()
@@ -91,8 +95,9 @@ impl Wake for ParkedThread {
 
 /// Fails inside a tokio task, where blocking would stall the other tasks of the thread.
 ///
-/// A task has a limited cooperative budget, while `spawn_blocking` and `block_in_place` have no limit. So this function
-/// tries to exhaust the budget, and then restores it.
+/// The presence of a runtime does not decide this, because code in `spawn_blocking` and `block_in_place` has one and
+/// may block. The difference is tokio's cooperative budget, which only async code can exhaust. So this function tries
+/// to exhaust that budget, and then restores it.
 pub(crate) fn check_may_block() -> Result<(), Error> {
     /// More than tokio's budget for one poll.
     const MAX_PROBES: usize = 256;

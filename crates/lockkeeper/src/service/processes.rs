@@ -1,6 +1,10 @@
-//! Keeps the record of this process on the server, and finds the processes of holders and waiters.
+//! Stores the description of this process on the server, and looks up those of holders and waiters.
 //!
-//! All of this is best effort. A failed request leaves a holder undescribed, and never fails a call.
+//! An owner id alone does not tell an operator who holds a lock. So each keeper writes a *process record* with its
+//! host, pid and program, under an id that all its owner ids contain. Inspections and timeout errors read these
+//! records.
+//!
+//! All of this is best effort. A failed request leaves a holder without a description, and never fails a call.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -25,10 +29,10 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a transient failure to write the record.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The record outlives leases of up to an hour from the start, so that acquiring rarely causes a write.
+/// From the start, the record's TTL covers leases of up to an hour. So an acquire rarely causes another write of it.
 const MIN_COVERED_LEASE_MS: u64 = 60 * 60 * 1_000;
 
-/// The record need not outlive a lease of more than 30 days.
+/// The longest lease that the record's TTL covers: 30 days.
 const MAX_COVERED_LEASE_MS: u64 = 30 * 24 * MIN_COVERED_LEASE_MS;
 
 /// How long the record outlives the longest lease.
@@ -50,7 +54,7 @@ pub(crate) struct OwnRecord {
 }
 
 impl OwnRecord {
-    /// Makes the record outlive a lease, so that the holder still has a name after it has crashed.
+    /// Makes the record outlive a lease, so that the lock of a crashed holder can still be traced to its process.
     pub(crate) fn cover(&self, lease_ms: u64) {
         if lease_ms > MIN_COVERED_LEASE_MS && self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel) < lease_ms {
             self.changed.notify_one();
@@ -69,7 +73,9 @@ pub(super) struct ProcessCache {
     expires: Option<Moment>,
     /// `None` for a process without a readable record.
     records: HashMap<ProcessId, Option<ProcessRecord>>,
-    /// The results of connection checks. The list itself is not kept, because it says nothing about a newer process.
+    /// The results of connection checks, by process.
+    ///
+    /// The list of connected processes is not cached. A process that connected later would wrongly appear disconnected.
     checked: HashMap<ProcessId, Option<Process>>,
 }
 
@@ -103,20 +109,22 @@ impl Core {
         let _ = task::run_on(self.executor.handle(), waiting).await;
     }
 
-    /// Ends what the server keeps for this keeper, which is its session or its record. Nothing may be held any more.
+    /// Returns a future that removes the keeper's session or process record from the server. `None` if there is
+    /// neither.
     ///
-    /// Returns `None` if there is no such thing. The future must run on the keeper's runtime.
+    /// Call it only when nothing is held any more. The future must run on the keeper's runtime.
     pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
         let engine = Arc::clone(&self.engine);
         let has_record = self.own_record.exists.swap(false, Ordering::AcqRel);
         self.engine.close().or_else(|| {
-            // Expiring the record needs no further permission. A silent server is not worth waiting for.
+            // Rewriting the record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout is
+            // short, because the record expires anyway.
             let request = ProcessRequest::Record(Duration::from_millis(1));
             has_record.then(|| Box::pin(async move { drop(engine.processes(request, NO_REPLY_AFTER).await) }) as _)
         })
     }
 
-    /// Describes the processes of holders or waiters by their records. If there are too many, it describes the first.
+    /// Fills in the `process` of holders or waiters from their records. It reads at most [`MAX_RECORD_READS`] records.
     pub(crate) async fn describe(&self, holders: &mut [Holder]) {
         let undescribed = holders.iter().filter(|holder| holder.process.is_none());
         let mut seen = HashSet::default();
@@ -182,12 +190,13 @@ impl Core {
         record
     }
 
-    /// A failed request yields an empty list, which proves nothing.
+    /// Sends a request about processes. If it fails, the result is an empty list that is marked as incomplete.
     async fn ask_processes(&self, request: ProcessRequest) -> ProcessList {
         let list = self.engine.processes(request, self.settings.response_timeout).await;
         list.unwrap_or_default()
     }
 
+    /// Locks the cache, and empties it first if it has expired.
     fn process_cache(&self) -> MutexGuard<'_, ProcessCache> {
         let now = self.clock_now();
         let mut cache = lock(&self.process_cache);

@@ -1,4 +1,12 @@
-//! Renews the leases of a keeper's holds, and confirms them after a failover.
+//! Renews the leases of a keeper's holds, and confirms the holds after a failover.
+//!
+//! All holds are in one *schedule*, ordered by when their next renewal is due. The wait queue adds and removes them. A
+//! task on the keeper's thread, the *driver*, sleeps until the first is due. It then renews all holds that are due or
+//! almost due in *batches*, so that many holds cost few requests.
+//!
+//! A confirmed renewal moves the hold's deadline. A failed one is retried until that deadline, at which the hold is
+//! lost. After a failover, the new server may lack some holds. So they become doubtful, and are renewed at once to find
+//! out.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +32,9 @@ const MAX_BATCH_SIZE: usize = 1_000;
 /// How early any hold may be renewed in order to join a batch. A long lease allows more; see [`batch_window`].
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
-/// How often broken connections may bring the renewals forward. A proxy may close every connection.
+/// The shortest time between two rounds of renewals that broken connections trigger.
+///
+/// Without it, a proxy that closes every connection would cause renewals without a pause.
 const DISCONNECTION_PAUSE: Duration = Duration::from_secs(1);
 
 /// The engine's reply to a batch, with one result per hold.
@@ -43,10 +53,12 @@ pub(crate) struct Renewal {
     /// The holds in order of their due time; see [`key_of`].
     holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
     can_fail_over: bool,
+    /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
     last_failover: AtomicMoment,
     /// The due time that the driver sleeps for. It changes only while `holds` is locked.
     wakes_at: AtomicMoment,
+    /// Wakes the driver when a hold is due before `wakes_at`.
     wake: Notify,
 }
 
@@ -85,7 +97,9 @@ impl Renewal {
             let hold = Arc::downgrade(hold);
             let clock = Arc::clone(self.engine.clock());
             removal.receive_with(move || {
-                // A deadline that has passed is the earlier reason. A refused upgrade adds the hold again.
+                // If the deadline has already passed, that stays the reason of the loss. During an upgrade, the removal
+                // of the read hold is expected. If the upgrade fails without effect, it calls `add` again, which
+                // repeats this check.
                 let is_held = |hold: &Arc<Hold>| !hold.is_lost(Moment::of(&*clock));
                 if let Some(hold) = hold.upgrade().filter(is_held)
                     && !hold.is_converting.load(Ordering::Acquire)
@@ -96,7 +110,8 @@ impl Renewal {
         }
         let since = hold.grant.since;
         if hold.is_provisional {
-            // The short delay saves the request if the holder is quick.
+            // A provisional lease needs an early renewal. The short delay saves that request if the holder unlocks
+            // quickly.
             self.schedule(hold, since.plus(BATCH_WINDOW));
         } else {
             self.schedule(hold, next_due(hold, since));
@@ -123,7 +138,8 @@ impl Renewal {
         self.failovers.fetch_add(1, Ordering::AcqRel);
         let mut holds = lock(&self.holds);
         for hold in std::mem::take(&mut *holds).into_values() {
-            // The loss of one session says nothing about the others.
+            // With sessions, the event is the loss of one session. Holds in a session that is still alive are not
+            // affected.
             let session = hold.grant.session.as_ref();
             if session.is_none_or(|(session, _)| session.time_left(now).is_zero()) {
                 hold.doubt();
@@ -133,9 +149,10 @@ impl Renewal {
         }
     }
 
-    /// Makes the renewals due whenever a connection breaks, because the server may restart without its data.
+    /// Renews the holds at once whenever a connection breaks, because the server may be restarting without its data.
     ///
-    /// They are retried until it answers again. The holds do not become doubtful, since most breaks are harmless.
+    /// The renewals are retried until the server replies, so a holder learns early of a lost lock. The holds do not
+    /// become doubtful, because most broken connections are harmless.
     async fn follow_disconnections(&self) {
         let Some(disconnections) = self.engine.disconnections() else {
             return;
@@ -151,17 +168,20 @@ impl Renewal {
         }
     }
 
+    /// Makes a hold doubtful, and schedules a renewal at once to confirm it.
     fn reconfirm(&self, hold: &Arc<Hold>, now: Moment) {
         hold.doubt();
         self.schedule(hold, now);
     }
 
+    /// Puts a hold on the schedule, and wakes the driver if the hold is due earlier than the driver would wake.
     fn schedule(&self, hold: &Arc<Hold>, mut due: Moment) {
         if hold.is_renewed() {
             due = due.min(hold.max_deadline.get());
         }
         let mut holds = lock(&self.holds);
-        // A hold ends before it is removed. Checking under the lock ensures that it is never put back.
+        // A hold is marked as ended before it is removed from the schedule. Checking under the lock therefore ensures
+        // that a late reply never puts a removed hold back.
         if !hold.is_live() {
             return;
         }
@@ -177,7 +197,8 @@ impl Renewal {
 
     /// Decides when the driver wakes next.
     ///
-    /// A planned time is kept even if its hold has ended. Otherwise each short hold would wake the keeper's thread.
+    /// A planned time is kept even if its hold has ended. Later holds are usually due after that time, so they need not
+    /// wake the driver. If the plan were cleared, each short hold would wake the keeper's thread.
     fn plan_wake(&self, now: Moment) -> Moment {
         let holds = lock(&self.holds);
         let mut next = holds.keys().next().map_or(Moment::MAX, |(due, _)| *due);
@@ -200,7 +221,8 @@ impl Renewal {
         }
         drop(holds);
         due.retain(|hold| !hold.is_lost(now));
-        // A guard that is never picked up is handed off or released, so its renewal can wait.
+        // A guard that its caller has not picked up is not renewed yet. If the caller never takes it, the wait queue
+        // hands the lock off or releases it.
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
         }
@@ -221,7 +243,7 @@ impl Renewal {
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);
                     self.schedule(hold, next_due(hold, answer.sent));
                 }
-                // A refused upgrade adds the hold again.
+                // The upgrade may have replaced the read hold. If it fails without effect, it adds the hold again.
                 Ok(Renewed::Gone) if hold.is_converting.load(Ordering::Acquire) => {}
                 Ok(Renewed::Gone) => hold.lose(LossReason::GoneOnServer),
                 Err(error) => self.retry(hold, &error, now),
@@ -235,7 +257,8 @@ impl Renewal {
         hold.renewals.failed(error);
         let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
-        // A last visit at the deadline reports the loss even if the holder never checks.
+        // The hold is due at its deadline at the latest. The driver then marks it as lost, even if the holder never
+        // checks.
         self.schedule(hold, again.min(hold.deadline()));
     }
 
@@ -244,6 +267,7 @@ impl Renewal {
         join(self.follow_disconnections(), self.follow_schedule()).await;
     }
 
+    /// The driver's loop: sleeps until a renewal is due or a failover happens.
     async fn follow_schedule(self: &Arc<Self>) {
         let mut failovers = self.engine.failovers();
         loop {
@@ -272,7 +296,8 @@ impl Renewal {
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
-            // A batch has the shortest limit of its holds, which must not hold back those that need a longer one.
+            // A batch uses the shortest timeout of its holds. Holds that need a longer timeout, because their last
+            // request was slow, therefore get separate batches, one for each length of lease.
             let is_slow = hold.request_timeout(self.response_timeout) > self.response_timeout;
             let group = (
                 hold.target().support.renewal_group,
@@ -285,6 +310,7 @@ impl Renewal {
         }
     }
 
+    /// Sends one batch, and applies the reply.
     async fn renew(self: Arc<Self>, batch: Vec<Arc<Hold>>, now: Moment) {
         let failovers = self.failovers.load(Ordering::Acquire);
         let left = batch.iter().map(|hold| hold.deadline().since(now)).min();
@@ -303,7 +329,7 @@ impl Renewal {
         if self.failovers.load(Ordering::Acquire) == failovers {
             self.apply(&batch, answer, now);
         } else {
-            // The reply may come from the replaced server.
+            // A failover happened meanwhile. The reply may come from the old server, so it confirms nothing.
             batch.iter().for_each(|hold| self.reconfirm(hold, now));
         }
     }
@@ -317,7 +343,7 @@ impl Renewal {
         lock(&self.holds).keys().next().map(|(due, _)| *due)
     }
 
-    /// Renews holds that are due at the time `at`, with a step that completes at once.
+    /// Renews the holds that are due at `at`, in virtual time. `perform` runs the step, and returns its reply at once.
     pub(crate) fn renew_at(&self, at: Moment, perform: impl FnOnce(Vec<Renew>) -> BatchAnswer) {
         let batch = self.take_due(at, |_| Duration::ZERO);
         if !batch.is_empty() {
@@ -359,7 +385,8 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
     if hold.is_renewed() {
         sent.plus(hold.spec().terms.renewal_period())
     } else {
-        // A fixed lease is due only after it has expired, which takes it off the schedule.
+        // A fixed lease needs no renewal. It becomes due just after its deadline, when the driver finds it lost and
+        // drops it.
         hold.deadline().plus(2 * BATCH_WINDOW)
     }
 }

@@ -1,4 +1,10 @@
-//! Applies the [policy of time limits](crate::base::timeouts): repeats a step, and decides why a call has failed.
+//! Retries a step after transient failures, and chooses the error with which a call gives up.
+//!
+//! This applies the [rules for timeouts](crate::base::timeouts). Acquires, operations and extensions are all sent
+//! through [`Core::ask_until`]. Background renewals and revocations have retry loops of their own.
+//!
+//! A recurring question here is whether the server is down or only slow. If it has replied to other requests of the
+//! keeper, it is only slow. So a silence always counts from the last reply to any request.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,22 +20,22 @@ use crate::error::{Effect, Error};
 /// The consecutive failed requests of one call, or of one wait queue.
 #[derive(Clone, Debug)]
 pub(crate) struct FailureStreak {
-    /// When the first of them was sent.
+    /// When the first failed request was sent.
     pub(super) sent: Moment,
-    /// The last answer to others during a silence of the streak. The server was then only slow.
+    /// When the server last replied to another request, as of the streak's latest timeout. Until then it was only slow.
     answered: Moment,
     /// The latest error that explains the failure.
     pub(crate) error: StepError,
 }
 
 impl FailureStreak {
-    /// One request that was sent at `sent`, to a server whose last answer to any request came at `answered`.
+    /// A streak of one request, which was sent at `sent`. `answered` is when the server last replied to any request.
     pub(super) fn of(error: StepError, sent: Moment, answered: Moment) -> Self {
         let answered = error.silence().map_or(Moment::ZERO, |_| answered);
         Self { sent, answered, error }
     }
 
-    /// Joins these requests to the `earlier` ones.
+    /// Appends this streak to an `earlier` one.
     pub(super) fn after(self, earlier: Option<Self>) -> Self {
         let Some(mut streak) = earlier else { return self };
         streak.answered = streak.answered.max(self.answered);
@@ -53,7 +59,7 @@ impl FailureStreak {
 }
 
 impl Core {
-    /// Performs a step, and repeats it after each error that `is_retried` accepts, while the `patience` lasts.
+    /// Performs a step, and retries it after each error that `is_retried` accepts, until `retry_deadline`.
     ///
     /// `step` builds each request. At least one request is sent.
     pub(crate) async fn ask_until<S: TypedStep>(
@@ -92,10 +98,12 @@ impl Core {
             let streak = self.add_failure(name, failures, error, sent, timeout);
             retry_deadline.note_answer(streak.answered);
             if must_be_recognised && streak.error.effect == Effect::Possible {
-                // A later repeat could arrive when the server has forgotten this request.
+                // The request may have run, and the server stores its result only for a while. A retry after that time
+                // would run the step a second time.
                 retry_deadline = retry_deadline.at_most(sent.plus(RETRY_WINDOW));
             } else if retry_deadline.deadline == Moment::MAX && streak.answered > sent {
-                // The server may answer every request in time but this one.
+                // The server replies to other requests, so the silence never gets long enough to end this call. Set a
+                // fixed end, in case this one request keeps timing out.
                 retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
             }
             // The owner id of a revoked attempt cannot be sent again.
@@ -112,7 +120,7 @@ impl Core {
         }
     }
 
-    /// Adds the error of a request that was sent at `sent` with this `limit` to the `earlier` ones.
+    /// Appends a failed request to the `earlier` failures. The request was sent at `sent`, with this `timeout`.
     fn add_failure(
         &self,
         name: &Name,
@@ -122,13 +130,15 @@ impl Core {
         timeout: Duration,
     ) -> FailureStreak {
         let was_cut_short = error.silence().is_some() && timeout < self.settings.response_timeout;
-        // Neither of these errors says as much about the server as the one before.
+        // Keep the earlier cause if the new error says less about the server. That is so if the request was not sent
+        // because its owner id is revoked. It is also so if a shortened timeout follows an error reply.
         let kept = earlier.as_ref().map(|earlier| earlier.error.cause.clone());
         let kept =
             kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
         let mut streak = FailureStreak::of(error, sent, self.last_answer(name)).after(earlier);
         streak.error.cause = kept.unwrap_or(streak.error.cause);
-        // A request that ends this late shows that the process was paused, which is no silence of the server.
+        // If the request ended long after its timeout, this process was paused. That time is not a silence of the
+        // server.
         let now = self.clock_now();
         if now.since(sent) > timeout + NO_REPLY_AFTER {
             streak.answered = now;
@@ -136,7 +146,7 @@ impl Core {
         streak
     }
 
-    /// Performs a step once, and records that the server has answered.
+    /// Performs a step once, and records that the server has replied.
     pub(super) async fn send<S: TypedStep>(
         &self,
         connection_kind: ConnectionKind,
@@ -144,16 +154,18 @@ impl Core {
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        // The error of a single renewal is inside the reply.
+        // A single renewal carries its error inside the reply. `of` extracts it, so that it does not count as a reply.
         let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
     }
 
-    /// Waits for `work`, which depends on other requests to the server of `name`. Their answers extend the `patience`.
+    /// Waits for `work`, which depends on other requests to the server of `name`, such as earlier releases.
+    ///
+    /// Each reply of that server restarts the silence in `retry_deadline`.
     ///
     /// # Errors
-    /// At the end of the patience, that the server did not send the `missing` reply.
+    /// A timeout at the retry deadline. Its message says that the server did not send `missing`.
     pub(super) async fn wait_while_answered<T>(
         &self,
         name: &Name,
@@ -165,7 +177,8 @@ impl Core {
         loop {
             let output = self.timeout_at(retry_deadline.end(), &mut work).await;
             retry_deadline.note_answer(self.last_answer(name));
-            // Requests that time out also let the work end. One more request could then only be abandoned.
+            // Check the time even if the work has finished. It also finishes when the other requests time out, and then
+            // no time may be left for the caller's own request.
             let now = self.clock_now();
             if now >= retry_deadline.end() {
                 let cause = Cause::no_reply(missing, &self.settings.servers, now.since(retry_deadline.since));
@@ -176,9 +189,10 @@ impl Core {
         }
     }
 
-    /// The error of a call that began at `started`, and has reached its deadline.
+    /// Chooses the error of a call that began at `started`, and has reached its wait timeout.
     ///
-    /// `failures` describes its requests that have failed or are unanswered.
+    /// `failures` describes the call's failed or unanswered requests. If they show an outage or an error reply, the
+    /// error reports that. Otherwise the object was busy or the server only slow, and the error is `TimedOut`.
     pub(super) fn deadline_error(
         &self,
         target: &Target,
@@ -188,7 +202,8 @@ impl Core {
         was_busy: bool,
     ) -> Error {
         let (now, answered) = (self.clock_now(), self.last_answer(&target.name));
-        // A waiter sends few requests, and one slow reply says little about a server that has answered during the call.
+        // Decide how long a silence must be to count as an outage. A waiter sends few requests, so one late reply says
+        // little. If the server has replied to anything during the call, it therefore gets the whole response timeout.
         let mut long_silence = self.settings.response_timeout;
         if answered <= started {
             long_silence = long_silence.min(NO_REPLY_AFTER);

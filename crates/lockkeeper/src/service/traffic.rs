@@ -1,8 +1,15 @@
-//! The requests of one keeper to each server: how many are in flight, and whether they are answered.
+//! Limits the requests that a keeper has in flight to each server, and records when each server last replied.
 //!
-//! Sent all at once, a burst would delay the renewals behind it. Its own requests would time out too, and each retry
-//! would lengthen the delay. So each [`RequestClass`] has a limit, and the rest of a burst waits in the client. Renewals
-//! and heartbeats have none. Each shard has its own limits, so a silent one delays no other.
+//! Suppose that thousands of tasks call `lock()` at once. If the keeper sent all those requests, the renewals behind
+//! them would be late, and held locks could expire. The requests themselves would time out too, and each retry would
+//! add to the delay. So a request needs a *slot*, and the rest of a burst waits in the client.
+//!
+//! - A request that a caller sends from its own future takes a *direct slot*. If none is free, the request *overflows*:
+//!   it moves to the keeper's thread.
+//! - On the keeper's thread, a request waits for a slot of its [`RequestClass`].
+//! - Renewals and heartbeats need no slot.
+//!
+//! Each shard has its own slots, so a silent shard delays no other.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,20 +26,24 @@ use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::engine::{Cause, Engine, StepError};
 
-/// How many requests of one [`RequestClass`] are in flight. That fills several groups of a session store.
+/// The number of slots of each [`RequestClass`], and of direct slots.
+///
+/// A store with sessions sends concurrent requests in groups. This number is enough to fill several groups.
 const MAX_CALLS: usize = 128;
 
-/// With this many revocations waiting for their first reply, a direct attempt waits for one of them to end.
+/// The limit on the *backlog*: the revocations that are waiting for their first reply.
 ///
-/// Each attempt can add one revocation. So the backlog stops growing, however fast callers abandon their calls.
+/// Each cancelled attempt can add a revocation. At this limit, a new direct attempt first waits for one of them to end.
+/// So the backlog stops growing, however fast callers abandon their calls.
 const MAX_BACKLOG: usize = 4_096;
 
-/// Requests on the keeper's thread that share a limit, and wait for it in the order of their arrival.
+/// A class of requests on the keeper's thread. Each class has its own slots, which it gives out in order of arrival.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RequestClass {
     /// Releases, for which other processes may be waiting.
     Release,
-    /// The attempts of dispatchers. Behind a burst, they would lose a queue entry or a lock that was handed to them.
+    /// The attempts of dispatchers. If they waited behind a burst, their queue entries or handed-off locks could
+    /// expire.
     Waiter,
     /// All other requests, such as first attempts and operations.
     Call,
@@ -41,10 +52,11 @@ pub(super) enum RequestClass {
 /// The traffic to one server or shard. A quorum counts as one server.
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
-    /// One for each [`RequestClass`].
+    /// The slots of each [`RequestClass`].
     slots: [Semaphore; 3],
-    /// The requests that callers send from their own futures.
+    /// The slots for requests that callers send from their own futures.
     direct: Semaphore,
+    /// When the server last replied to any request of this keeper.
     answered: AtomicMoment,
     backlog: AtomicUsize,
     /// Admits the attempts that wait because of [`MAX_BACKLOG`].
@@ -64,9 +76,11 @@ impl Default for ServerTraffic {
 }
 
 impl ServerTraffic {
-    /// Admits a request in the caller's own future. Without a slot, the request must queue on the keeper's thread.
+    /// Takes a slot for a request in the caller's own future. With `None`, the request must queue on the keeper's
+    /// thread.
     ///
-    /// Such a future may never be polled again, so nothing waits for these slots.
+    /// No request ever waits for a direct slot. A caller's future may never be polled again, and would then keep its
+    /// slot.
     pub(super) fn direct_slot(&self) -> Option<SemaphorePermit<'_>> {
         self.direct.try_acquire().ok()
     }
@@ -78,7 +92,7 @@ impl ServerTraffic {
 
     /// Waits for a slot of this class.
     pub(super) async fn slot(&self, class: RequestClass) -> SemaphorePermit<'_> {
-        // Unlike `acquire`, this never yields for tokio's budget.
+        // Try without waiting first. `acquire` may yield for tokio's cooperative budget even if a slot is free.
         if let Some(slot) = self.free_slot(class) {
             return slot;
         }
@@ -142,13 +156,13 @@ impl Core {
         self.traffic.of(&*self.engine, name)
     }
 
-    /// When the server of a name last answered any request of this keeper.
+    /// When the server of a name last replied to any request of this keeper.
     pub(super) fn last_answer(&self, name: &Name) -> Moment {
         let of_engine = self.engine.last_reply();
         of_engine.unwrap_or_else(|| self.server_of(name).answered.get())
     }
 
-    /// Waits for a slot of this class, for as long as the `patience` lasts and the keeper is open.
+    /// Waits for a slot of this class. Fails at the retry deadline, or when the keeper closes.
     pub(super) async fn turn<'a>(
         &self,
         server: &'a ServerTraffic,
@@ -171,9 +185,13 @@ impl Core {
         }
     }
 
-    /// Runs a call of a burst on the keeper's thread, where a caller that is not polled holds up no other.
+    /// Runs a request that got no direct slot on the keeper's thread, and returns a future for its result.
     ///
-    /// The work ends when the returned future is dropped. A result that comes just too late goes to `unclaimed`.
+    /// `work` waits there for a slot. In the caller's future, it could get a slot and then never be polled again, which
+    /// would block the requests behind it.
+    ///
+    /// Dropping the returned future cancels the work. If the work finishes just as the caller leaves, its result goes
+    /// to `unclaimed`, which can undo it.
     pub(super) fn overflow<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,

@@ -1,4 +1,7 @@
-//! How long a waiter pauses between requests, with or without signals.
+//! Decides how long a waiter pauses after it has found an object busy.
+//!
+//! By default a waiter sleeps until a signal, and [`recheck_after`] gives the timer that covers a lost signal or an
+//! expired lease. A user can choose [`Polling`] instead, which needs no signals.
 
 use std::time::Duration;
 
@@ -61,6 +64,7 @@ impl Polling {
         self
     }
 
+    /// The most attempts that the caller allows, if it has set a limit.
     pub(super) fn limit(&self) -> Option<u32> {
         self.attempts.map(|attempts| attempts.max(1))
     }
@@ -84,7 +88,9 @@ fn jittered(pause: Duration) -> Duration {
     pause.saturating_add(pause.mul_f64(fastrand::f64() / 10.0))
 }
 
-/// How long a refused waiter sleeps if no signal arrives. `live` says whether its subscription is confirmed.
+/// How long a waiter sleeps after a busy reply if no signal arrives. `live` says whether its subscription is confirmed.
+///
+/// The waiter retries when the holder's lease expires, or after a regular interval if that is sooner.
 pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, live: bool) -> Duration {
     let mut cap = if target.spec.is_silent() {
         settings.recheck_plain
@@ -107,7 +113,7 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
 
 /// Waits until the server confirms a new subscription, at most for `recheck_unsubscribed`.
 ///
-/// The caller must then repeat its request, because it has missed any signal sent before the confirmation.
+/// The caller must then retry its request, because it has missed any signal sent before the confirmation.
 pub(super) fn confirmation<'a>(core: &'a Core, target: &'a Target, channel: &'a Channel) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let until = core.clock_now().plus(core.settings.recheck_unsubscribed);

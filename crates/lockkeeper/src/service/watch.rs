@@ -1,4 +1,8 @@
-//! Waiting for an object to change, without acquiring it.
+//! Waits for an object to change, without acquiring it.
+//!
+//! Latches, barriers and the observers of an election use this instead of a wait queue. The caller runs a loop: it
+//! reads the signal counts, queries the server, and calls [`Watch::pause`] if the object is not yet in the state that
+//! it wants.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +38,7 @@ pub(crate) struct SignalCounts {
 }
 
 impl Watch {
-    /// Starts a wait that times out after `limit`. A limit of zero allows one query.
+    /// Starts a wait that ends after `timeout`. A timeout of zero allows one query.
     pub(crate) fn new(core: &Arc<Core>, target: &Arc<Target>, timeout: Option<Duration>) -> Self {
         let started = core.now();
         Self {
@@ -69,7 +73,7 @@ impl Watch {
         (channel.messages() != seen.messages).then(|| channel.last_message())?
     }
 
-    /// Whether the message `0` arrived after `seen`. Waits for it for up to `limit`.
+    /// Whether the message `0` has arrived after the snapshot `seen`. If not, this waits for it for up to `timeout`.
     pub(crate) async fn receives_zero(&self, seen: SignalCounts, timeout: Duration) -> Result<bool, Error> {
         let end = self.core.clock_now().plus(timeout).min(self.deadline);
         while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {
@@ -118,7 +122,7 @@ impl Watch {
     /// The first call subscribes instead, and returns once the subscription is confirmed.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] at the time limit, and [`Error::Closed`].
+    /// [`Error::TimedOut`] at the timeout, and [`Error::Closed`].
     pub(crate) async fn pause(&mut self, seen: Option<SignalCounts>, busy: Busy) -> Result<(), Error> {
         let (core, target) = (&self.core, &self.target);
         let (Some(subscription), Some(seen)) = (&self.subscription, seen) else {

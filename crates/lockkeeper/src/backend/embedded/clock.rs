@@ -1,4 +1,8 @@
-//! The embedded engine's clock, which follows tokio's virtual time.
+//! The default clock of the embedded engine, which follows tokio's time.
+//!
+//! Tests often pause tokio's clock and advance it by hand, and leases must then expire by that virtual time. But
+//! tokio's `Instant::now` reads the clock of the *current* runtime, and a guard may check its deadline on any thread.
+//! So this clock remembers the runtime that created it, and always reads the time of that one.
 
 use std::time::Duration;
 
@@ -7,9 +11,10 @@ use tokio::time::Instant;
 
 use crate::base::clock::{Clock, SystemClock};
 
-/// The time since the clock was created, on the runtime that created it, or else on the system clock.
+/// Measures the time since its creation, on the clock of the runtime that created it.
 ///
-/// It can be read from another thread or runtime, after the runtime has ended, and while a thread exits.
+/// If it was created outside a runtime, it uses the system's clock. It can be read from another thread or runtime,
+/// after its runtime has ended, and while a thread exits.
 #[derive(Debug)]
 pub(super) enum RuntimeClock {
     Runtime { handle: Handle, origin: Instant },
@@ -39,11 +44,11 @@ impl Clock for RuntimeClock {
     }
 }
 
-/// The present moment as `handle`'s runtime sees it.
+/// The current time on the clock of `handle`'s runtime.
 fn now_in(handle: &Handle) -> Instant {
     match Handle::try_current() {
         Ok(current) if current.id() == handle.id() => Instant::now(),
-        // Entering panics only where the thread's tokio context is gone already.
+        // This thread is exiting, and its tokio context is already destroyed. `enter` would panic.
         Err(error) if error.is_thread_local_destroyed() => now_from_a_new_thread(handle),
         _ => {
             let _entered = handle.enter();
@@ -52,9 +57,9 @@ fn now_in(handle: &Handle) -> Instant {
     }
 }
 
-/// Reads the time on a new thread, because this one is exiting and has lost its tokio context.
+/// Reads the runtime's time on a new thread, because the current thread is exiting and has lost its tokio context.
 ///
-/// This is rare and worth the cost: with a stale time, a hold could count as valid past its deadline.
+/// This is rare, and worth the cost. With an outdated time, a hold could count as valid past its deadline.
 fn now_from_a_new_thread(handle: &Handle) -> Instant {
     let handle = handle.clone();
     std::thread::Builder::new()
@@ -84,7 +89,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// A clock whose runtime's time was moved on by an hour.
+    /// Returns a clock whose runtime's time was advanced by an hour.
     fn an_hour_on(runtime: &tokio::runtime::Runtime) -> Arc<RuntimeClock> {
         runtime.block_on(async {
             let clock = Arc::new(RuntimeClock::new());

@@ -1,4 +1,7 @@
-//! Reads everything that is stored for a name, as `inspect.lua` does. It changes nothing.
+//! Inspects a name on the embedded engine. It changes nothing.
+//!
+//! This reads the same keys as `inspect.lua` does on Redis. The recipes then work out the kind of object and its
+//! holders.
 
 use crate::backend::recipes;
 use crate::backend::recipes::store::{Store, Value};
@@ -33,6 +36,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     recipes::inspect(stored)
 }
 
+/// The participants that wait at a barrier, each with the time left of its lease.
 fn participants(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
     let now = store.now;
     let expiries = store.scores(&target.barrier_parties_key()).into_iter().flatten();

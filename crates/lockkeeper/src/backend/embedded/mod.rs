@@ -1,8 +1,11 @@
-//! The embedded engine: it keeps the state in this process, and is the specification for the scripts.
+//! The embedded engine, which stores the objects in this process and needs no server.
 //!
-//! Each [object](crate::backend::recipes) defines what its steps do to the [`Store`]. The engine has no thread and no timer.
-//! Instead, the [`timeline`] runs due work whenever the engine is used. It reads the clock of the runtime that created
-//! it, so it follows tokio's paused clock.
+//! Users run their tests on it, and it is the specification with which the Lua scripts are compared. It holds an
+//! in-memory model of Redis, and each [object](crate::backend::recipes) defines what its steps do to that [`Store`].
+//!
+//! The engine has no thread and no timer. Work that is due at a certain time, such as a renewal, is registered with the
+//! [`timeline`], which runs it the next time that the engine is used. By default the engine reads the clock of the
+//! runtime that created it, so it follows tokio's paused clock.
 
 mod clock;
 mod inspect;
@@ -34,11 +37,12 @@ use crate::engine::{
 
 pub(crate) use self::timeline::ScheduledWork;
 
-/// Keeps the state in this process. Several keepers may share one, as several processes share a server.
+/// The engine that stores the objects in this process. Several keepers may share one, as processes share a server.
 pub(crate) struct EmbeddedEngine {
     clock: Arc<dyn Clock>,
-    /// The clock's reading at creation. `epoch` is the server time then, in microseconds since 1970.
+    /// The clock's reading when the engine was created.
     origin: Moment,
+    /// The server time at `origin`, in microseconds since 1970.
     epoch: AtomicU64,
     state: Mutex<EmbeddedState>,
     timeline: Timeline,
@@ -54,22 +58,22 @@ struct EmbeddedState {
 }
 
 impl EmbeddedEngine {
-    /// An empty engine, on the clock of the runtime it is called in; outside of one, on the system's.
+    /// Creates an empty engine on the clock of the current runtime, or on the system's clock outside a runtime.
     pub(crate) fn new() -> Self {
         Self::on(Arc::new(RuntimeClock::new()))
     }
 
-    /// An empty engine on a clock of the caller's.
+    /// Creates an empty engine on the given clock.
     pub(crate) fn on(clock: Arc<dyn Clock>) -> Self {
-        // Tokens must rise across restarts.
+        // Fencing tokens come from the server time. It starts at the wall clock, so that tokens rise across restarts.
         let epoch = unix_time();
         #[cfg(feature = "__simulation")]
         let epoch = crate::base::random::seeded::start_time().unwrap_or(epoch);
-        // Whole milliseconds, so that rounding never lengthens a TTL in virtual time.
+        // Start at a whole millisecond, so that rounding never lengthens a TTL in virtual time.
         Self::on_since(clock, u64::try_from(epoch.as_millis() * 1_000).unwrap_or(0))
     }
 
-    /// An empty engine whose server time starts at `epoch`, in microseconds since 1970.
+    /// Creates an empty engine whose server time starts at `epoch`, in microseconds since 1970.
     fn on_since(clock: Arc<dyn Clock>, epoch: u64) -> Self {
         let origin = Moment::of(&*clock);
         Self {
@@ -83,7 +87,7 @@ impl EmbeddedEngine {
             }),
             timeline: Timeline::new(),
             signals: Arc::new(SignalTable::new(|change| {
-                // There is no connection that could be slow or cut.
+                // A subscription takes effect at once, because there is no connection that could be slow or broken.
                 if let SignalChange::First(channel) = change {
                     channel.set_live(true);
                 }
@@ -98,22 +102,26 @@ impl EmbeddedEngine {
         self.signals.subscribe(channel)
     }
 
-    /// Never reserves a free lock for other waiters. On a manual clock, their turn would not end.
+    /// Turns off yields and priorities, which keep a free lock for certain waiters for some milliseconds.
+    ///
+    /// On a manual clock, such a turn would not end unless the test advanced the clock.
     pub(crate) fn disable_timed_turns(&self) {
         self.state().has_timed_turns = false;
     }
 
-    /// Registers scheduled work until it is dropped.
+    /// Registers scheduled work. It stays registered until it is dropped.
     pub(crate) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
         self.timeline.enroll(work);
     }
 
-    /// Announces that scheduled work is due at this time.
+    /// Tells the engine that registered work is due at this time, which may be earlier than it knew.
     pub(crate) fn expect(&self, due: Moment) {
         self.timeline.expect(due);
     }
 
-    /// Runs all work that is due, and returns the time reached.
+    /// Runs all scheduled work that is due, and returns the current time.
+    ///
+    /// If some of that work could not run yet, it returns the earlier time that the engine's state has reached.
     pub(crate) fn settle(&self) -> Moment {
         let now = Moment::of(&*self.clock);
         if self.timeline.advance_to(now, self) {
@@ -123,21 +131,22 @@ impl EmbeddedEngine {
         }
     }
 
-    /// The server time: the wall clock at the engine's creation, and from then on the engine's own clock.
+    /// The server time. It starts at the wall clock when the engine is created, and then follows the engine's clock.
     pub(crate) fn unix_time(&self) -> Duration {
         Duration::from_micros(self.server_time(self.settle()))
     }
 
-    /// Performs a step at its due time. Only [`ScheduledWork::run_due`] calls this.
+    /// Performs a step as of the time `at`, when it was due. Only [`ScheduledWork::run_due`] calls this.
     pub(crate) fn perform_at<S: TypedStep>(&self, at: Moment, step: S) -> Result<Answer<S::Reply>, StepError> {
         self.run(step.into(), at)?.of::<S>()
     }
 
-    /// Performs a step now, after everything that was due before. If some is still pending, at the time reached.
+    /// Runs the scheduled work that is due, and then performs a step at the time that [`settle`](Self::settle) returns.
     pub(crate) fn perform_now<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
         self.run(step.into(), self.settle())?.of::<S>()
     }
 
+    /// Performs a step at `at`, or at the time of the latest step if that is later. Then delivers its messages.
     fn run(&self, step: Step, at: Moment) -> Result<Answer, StepError> {
         self.steps.fetch_add(1, Ordering::Relaxed);
         let mut state = self.state();
@@ -158,7 +167,7 @@ impl EmbeddedEngine {
         Ok(Answer::new(reply?, at, now.server_time))
     }
 
-    /// Advances the state to `due`, and returns the time reached.
+    /// Advances the time of the state to `due` unless it is already later, and returns that time.
     fn reach(&self, due: Moment) -> Moment {
         let mut state = self.state();
         state.reached = state.reached.max(due);
@@ -175,7 +184,7 @@ impl EmbeddedEngine {
     }
 }
 
-/// Dispatches a step to its object.
+/// Performs a step on the store, with the embedded steps of its object.
 pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
@@ -201,7 +210,7 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
     })
 }
 
-/// Runs an operation. A change runs only once per idempotency key.
+/// Performs an operation. One that changes the object runs only once for each idempotency key.
 fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
     let key = step
         .action
@@ -217,7 +226,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
     Ok(outcome)
 }
 
-/// Records a request that is answered at once, so that its sending time is known.
+/// Records a request as sent and answered at the same moment. The services count deadlines from that time.
 fn record_request(requests: &InFlightRequests, at: Moment) {
     requests.sending(at).answered();
 }
@@ -233,13 +242,13 @@ impl Engine for EmbeddedEngine {
         &self.clock
     }
 
-    /// Answers at the first poll; the limit cannot be reached.
-    fn perform(&self, _connection_kind: ConnectionKind, step: Step, _limit: Duration) -> StepFuture<'_> {
+    /// Performs the step when the future is first polled, so it never times out.
+    fn perform(&self, _connection_kind: ConnectionKind, step: Step, _timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move { self.perform_now(step) })
     }
 
-    /// All names in one step, whether they match or not.
-    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, _limit: Duration) -> Listing<'a> {
+    /// Returns all names in one page, whether they match the pattern or not.
+    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, _timeout: Duration) -> Listing<'a> {
         let now = self.settle();
         self.steps.fetch_add(1, Ordering::Relaxed);
         let keys = self.state().keyspace.keys(now);
@@ -247,8 +256,8 @@ impl Engine for EmbeddedEngine {
         Box::pin(async move { Ok((names, None)) })
     }
 
-    /// All keepers of this engine are in the calling process.
-    fn processes(&self, request: ProcessRequest, _limit: Duration) -> ProcessFuture<'_> {
+    /// Describes every keeper as the calling process, because all keepers of this engine run in it.
+    fn processes(&self, request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         let mut process = Process::current();
         process.connected = Some(true);
         let list = match request {

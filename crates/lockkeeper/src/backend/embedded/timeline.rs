@@ -1,4 +1,9 @@
-//! Virtual time: whenever the engine is used, due work runs first, in order and at its due time.
+//! Runs the embedded engine's scheduled work, such as renewals, without a thread or a timer.
+//!
+//! A test may advance its clock by an hour at once. A held lock must survive that, as it would in real time, so all
+//! renewals of that hour must take place. Therefore, whenever the engine is used, it first catches up. It runs all work
+//! that has become due, in order, and each piece as of the time at which it was due. One such catching up is called an
+//! *advance*.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,36 +19,42 @@ use crate::base::lock;
 ///
 /// The engine has no thread, so it runs due work before any later step or query.
 pub(crate) trait ScheduledWork: fmt::Debug + Send + Sync {
-    /// The earliest time at which work is due. After it becomes earlier, call [`EmbeddedEngine::expect`].
+    /// The earliest time at which work is due. Whenever this time becomes earlier, call [`EmbeddedEngine::expect`].
     fn next_due(&self) -> Option<Moment>;
 
-    /// Runs some or all of the work due at `at`, using [`EmbeddedEngine::perform_at`].
+    /// Runs some or all of the work that is due at `at`, using [`EmbeddedEngine::perform_at`].
     ///
-    /// It is called again, a limited number of times, while [`next_due`](Self::next_due) is not later. It runs on any
-    /// thread that uses the engine, so it must not take a lock that may be held during an engine call.
+    /// While [`next_due`](Self::next_due) is not later than `at`, this method is called again, up to a limit. It runs
+    /// on any thread that uses the engine, so it must not take a lock that a caller of the engine may hold.
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine);
 }
 
-/// How many due times one advance handles: months of renewals for one hold. The next advance handles the rest, and
-/// until then the state stays at the time reached.
+/// How many times one advance runs due work. That is enough for months of renewals of one hold.
+///
+/// The next advance handles the rest. Until then, the engine's state stays at the time that was reached.
 const MAX_ROUNDS: usize = 1_000_000;
 
-/// How often work may run at one due time before it must wait for the next advance.
+/// How many times work may run at the same due time. If it is then still due, it must wait for the next advance.
 const MAX_ROUNDS_AT_ONCE: usize = 10_000;
 
-/// How long a thread waits for another that is running due work. It turns a deadlock from a wrong lock order into a
-/// delay, and is never reached otherwise.
+/// How long a thread waits for another thread that is running due work.
+///
+/// The wait ends like this only if locks were taken in the wrong order. It turns that deadlock into a delay.
 const MAX_ADVANCE_WAIT: Duration = Duration::from_millis(200);
 
 /// All scheduled work, and the next time at which some is due.
 #[derive(Debug)]
 pub(super) struct Timeline {
     scheduled: Mutex<Vec<Weak<dyn ScheduledWork>>>,
-    /// In nanoseconds; never later than what is really due, once `expect` has returned.
+    /// When the next work is due, in nanoseconds.
+    ///
+    /// It may be too early, which only costs a check. It is never too late, once `expect` has returned.
     next_due: AtomicU64,
-    /// How often something became due earlier.
+    /// Counts the calls of `expect`, so that `note_next_due` can detect a concurrent one.
     expectations: AtomicU64,
+    /// The thread that is running due work, if any.
     running: Mutex<Option<ThreadId>>,
+    /// Notified when that thread has finished.
     finished: Condvar,
 }
 
@@ -69,9 +80,10 @@ impl Timeline {
         self.next_due.fetch_min(due.as_nanos(), Ordering::AcqRel);
     }
 
-    /// Runs all work due up to `now`, and returns whether it is done.
+    /// Runs all work that is due up to `now`, and returns whether none is left.
     ///
-    /// Returns `false` on a re-entrant call, or if another thread has been running the work for too long.
+    /// It returns `false` without running anything if the due work itself has called it, or if another thread has been
+    /// running the work for too long.
     pub(super) fn advance_to(&self, now: Moment, engine: &EmbeddedEngine) -> bool {
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
@@ -99,7 +111,8 @@ impl Timeline {
             moment = Some(at);
             let still_due = scheduled[index].next_due().is_some_and(|due| due <= at);
             if still_due && rounds_at_once > MAX_ROUNDS_AT_ONCE {
-                // This work makes no progress, and must not block the rest.
+                // This work makes no progress. Skip it for the rest of this advance, so that it does not block other
+                // work.
                 scheduled.swap_remove(index);
             }
         }
@@ -114,13 +127,14 @@ impl Timeline {
         scheduled.iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// Recomputes `next_due` from all registered work, and returns it.
     fn note_next_due(&self) -> Moment {
         loop {
             let before = self.expectations.load(Ordering::Acquire);
             let due = self.live_work().iter().filter_map(|work| work.next_due()).min();
             let due = due.unwrap_or(Moment::MAX);
             self.next_due.store(due.as_nanos(), Ordering::Release);
-            // The store may have overwritten a concurrent `expect`. If so, retry.
+            // The line above may have overwritten the earlier time of a concurrent `expect`. If so, compute it again.
             if self.expectations.load(Ordering::Acquire) == before {
                 return due;
             }

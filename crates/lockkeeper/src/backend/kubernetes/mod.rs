@@ -155,7 +155,7 @@ impl Engine for KubernetesEngine {
 
     fn support(&self, target: &Target) -> Support {
         Support {
-            refusal: (target.spec != &ELECTION).then_some(ONLY_ELECTIONS),
+            unsupported: (target.spec != &ELECTION).then_some(ONLY_ELECTIONS),
             // Each Lease needs a request of its own, so a batch would only make one wait for another.
             renewal_group: self.next_renewal_group.fetch_add(1, Ordering::Relaxed),
             ..Support::of(target.spec)

@@ -1,8 +1,11 @@
-//! Acquires a lock on a majority of the nodes.
+//! Acquires a mutex on a majority of the nodes. This takes two rounds of requests.
 //!
-//! The first round acquires on all nodes under one owner id, and [`grants`](super::grants) chooses the token. The second
-//! round writes that token back to a majority. Any later majority includes one of these nodes, so the next holder gets a
-//! higher token.
+//! 1. The client sends the acquire to all nodes, under one owner id. Each node that grants it chooses a fencing token
+//!    of its own. If a majority grants, [`grants`](super::grants) picks one of those tokens for the hold.
+//! 2. The client writes that token back, until a majority has it. The majority of any later holder includes one of
+//!    these nodes, so that holder gets a higher token.
+//!
+//! If only a minority grants, the lock is busy. The records on that minority stay until the owner id is released.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,39 +21,43 @@ use super::{DUPLICATE_NODE, QuorumCall};
 use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TypedStep};
 use crate::error::{NodeOutcome, Refusal};
 
-/// Minimum wait for slow nodes that could still complete a majority of grants.
+/// The shortest wait for slow nodes that could still complete a majority of grants.
 const UNDECIDED_GRACE: Duration = Duration::from_millis(10);
 
-/// Minimum wait for slow nodes once the refusal is certain. Their replies may make a clean-up unnecessary.
+/// The shortest wait for slow nodes once the lock is certainly busy.
+///
+/// If they reply busy too, they have no record that must be cleaned up.
 const BUSY_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
 struct FirstRound {
     grants: NodeGrants,
-    /// The refusals, ordered by time left.
-    refusals: Vec<Busy>,
+    /// The busy replies, ordered by the time that their holds have left, shortest first.
+    busy_replies: Vec<Busy>,
 }
 
+/// Performs both rounds, and returns the grant or a busy reply.
 pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
     let quorum = &call.quorum;
     let in_flight = step.requests.acquiring(call.sent, u64::MAX)?;
     quorum.note_lease(step.lease);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
-    state.refused.store(false, Ordering::Release);
+    state.was_busy.store(false, Ordering::Release);
 
     let result = match first_round(call, step, &state).await {
-        Ok(FirstRound { grants, refusals }) => {
+        Ok(FirstRound { grants, busy_replies }) => {
             if let Some((token, node)) = grants.chosen() {
-                // A repeated request keeps the token of its first grant.
+                // A retry must get the same token as the first grant of this owner id.
                 let token = state.token.get().copied().unwrap_or(token);
                 write_back_token(call, step, &grants, token, state.nodes[node].held_at()).await?;
                 quorum.backoff.reset(&step.target.name);
-                // `in_flight` stays unanswered, so the release will be repeated until every node is clean.
+                // `in_flight` is deliberately not marked as answered. The services then retry the later release until
+                // no node can have a record of this owner id.
                 return Ok(Acquired::granted(*state.token.get_or_init(|| token), 1));
             }
-            state.refused.store(true, Ordering::Release);
-            // A majority is free when this record expires, unless it is renewed.
-            let mut busy = refusals[quorum.majority - grants.count() - 1];
+            state.was_busy.store(true, Ordering::Release);
+            // Report the hold whose expiry would leave a majority free, counting the nodes that have granted.
+            let mut busy = busy_replies[quorum.majority - grants.count() - 1];
             let is_split = grants.count() > 0;
             busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
             Ok(Acquired::Busy(busy))
@@ -59,7 +66,8 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     };
     if state.is_clean() {
         in_flight.answered();
-        // If an earlier attempt was abandoned, its revocation still needs the state to see that all nodes are clean.
+        // If an earlier attempt was abandoned, the services will still revoke this owner id. That revocation needs the
+        // state, to see that all nodes are clean.
         if !step.requests.is_open() {
             quorum.owners.remove(&step.owner);
         }
@@ -67,17 +75,19 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     result
 }
 
+/// Sends the acquire to all nodes. Fails unless a majority replies with a grant or with busy.
 async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>) -> Result<FirstRound, StepError> {
     let mut broadcast = Broadcast::new();
     for node in 0..state.nodes.len() {
-        // Counted at once, because the other nodes can fail the round before this request is first polled.
+        // Count the request here and not inside its future. The other nodes can fail the round before that future is
+        // first polled, and this node would then look clean.
         let acquiring = state.acquiring(node);
         let vote = vote(call.clone(), node, step.clone(), Arc::clone(state));
         broadcast.send(node, vote.inspect(|_| drop(acquiring)));
     }
     let majority = call.quorum.majority;
     let mut tally = NodeTally::new(&call.quorum);
-    let (mut grants, mut refusals) = (NodeGrants::new(majority), Vec::new());
+    let (mut grants, mut busy_replies) = (NodeGrants::new(majority), Vec::new());
     while let Some((node, reply)) = broadcast.next().await {
         match reply.and_then(Acquire::reply) {
             Ok(Acquired::Granted { first_token, .. } | Acquired::InSession { first_token, .. }) => {
@@ -86,22 +96,22 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             Ok(Acquired::Busy(busy)) => {
                 tally.set(node, NodeOutcome::Busy);
                 let time_left = |busy: &Busy| busy.time_left.unwrap_or(u64::MAX);
-                let index = refusals.partition_point(|other| time_left(other) <= time_left(&busy));
-                refusals.insert(index, busy);
+                let index = busy_replies.partition_point(|other| time_left(other) <= time_left(&busy));
+                busy_replies.insert(index, busy);
             }
             Err(error) => tally.failed(node, &error),
         }
-        let replied = grants.count() + refusals.len();
+        let replied = grants.count() + busy_replies.len();
         if grants.count() >= majority || replied + broadcast.pending() < majority {
             break;
         }
         if replied >= majority {
-            let is_refused = grants.count() + broadcast.pending() < majority;
-            broadcast.limit_wait(if is_refused { BUSY_GRACE } else { UNDECIDED_GRACE });
+            let is_busy = grants.count() + broadcast.pending() < majority;
+            broadcast.limit_wait(if is_busy { BUSY_GRACE } else { UNDECIDED_GRACE });
         }
     }
-    if grants.count() + refusals.len() >= majority {
-        return Ok(FirstRound { grants, refusals });
+    if grants.count() + busy_replies.len() >= majority {
+        return Ok(FirstRound { grants, busy_replies });
     }
     grants.report(&mut tally);
     if state.is_clean() {
@@ -112,15 +122,18 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
 }
 
 /// Acquires on one node, provided that its grant would count towards a majority.
+///
+/// It does not count if the node is in quarantine, is a duplicate of another, or restarts during the request.
 async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerState>) -> Result<Reply, StepError> {
     let quorum = &call.quorum;
-    // Nothing has been sent yet, so a revocation need not wait for an unreachable node.
+    // Nothing has been sent yet. So if the owner id is revoked, stop at once instead of waiting for an unreachable
+    // node.
     let run = tokio::select! {
         biased;
         run = quorum.nodes[node].check_uptime(&call) => run?,
         () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Revoked)),
     };
-    // The check at start-up misses nodes that connect later.
+    // `ready` checks for duplicates too, but misses the nodes that connect later.
     if quorum.is_duplicate(node) {
         let cause = Cause::Refused(Refusal::Other, DUPLICATE_NODE.to_owned());
         return Err(StepError::none(cause));
@@ -145,22 +158,22 @@ pub(super) async fn acquire_on_node(
         return Err(StepError::none(Cause::Revoked));
     }
     step.block = 1;
-    // The nodes would yield at different times, which leaves holds on bare majorities.
+    // Do not ask for yields. The nodes would yield at different times, so holds would get only a bare majority.
     step.polls_for = 0;
     step.requests = Arc::clone(&state.nodes[node].requests);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
     if matches!(answer.reply, Acquired::Busy(_)) {
-        state.nodes[node].note_refused();
+        state.nodes[node].note_busy();
     } else {
         state.nodes[node].note_held(answer.stamp);
     }
     Ok(answer.reply)
 }
 
-/// Makes a majority adopt the token of the hold, which a node chose at its time `granted_at`.
+/// The second round: makes a majority adopt the hold's token. `granted_at` is the time of the node that chose it.
 ///
-/// Only nodes on which the owner holds the lock count. Another node may already have granted a lower token to the next
-/// holder.
+/// Only the nodes on which the owner holds the lock count. Any other node may already have granted a lower token to the
+/// next holder, and raising its token now would be too late.
 async fn write_back_token(
     call: &QuorumCall,
     step: &Acquire,

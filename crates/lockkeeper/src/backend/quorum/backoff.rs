@@ -1,8 +1,11 @@
-//! Randomised exponential backoff after a refused attempt.
+//! The pauses between a client's attempts to acquire a busy mutex on a quorum.
 //!
-//! Competing clients may each get some nodes, and none a majority. Their records are removed without a signal, because
-//! a signal would also wake all waiters while the lock is held. So a refused client retries by a timer. The pause is
-//! random, to keep clients out of step, and grows, so that a long wait costs few requests.
+//! Competing clients may each get some of the nodes, and none a majority. Each of them then removes its records again.
+//! That clean-up publishes no signal, because it also happens while the lock is held, and would wake all waiters for
+//! nothing. So a client that finds the lock busy must retry on a timer.
+//!
+//! The pause is random, so that the same clients do not collide again. It grows exponentially, so that a long wait
+//! costs few requests.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -12,32 +15,36 @@ use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 
-/// Upper bound of the first pause.
+/// The upper bound of the first pause.
 const FIRST_PAUSE_MS: u64 = 4;
 
 const MAX_PAUSE_MS: u64 = 1_000;
 
-/// The backoff of a name starts again after this long without a refusal.
+/// If a name was not found busy for this long, its pauses start small again.
 const RESET_AFTER: Duration = Duration::from_secs(10);
 
-/// A smaller table is not swept for stale names.
+/// Old entries are removed from the table only once it has this many names.
 const MIN_SWEEP_SIZE: usize = 1_024;
 
-/// The recent refusals of each name.
+/// For each name, how many recent attempts have found it busy.
 #[derive(Default)]
 pub(super) struct ContentionBackoff(Mutex<HashMap<Name, BusyStreak>>);
 
+/// The recent attempts that found one name busy. The two kinds are counted apart, and each has its own backoff.
 #[derive(Default)]
 struct BusyStreak {
-    /// Attempts that no node granted.
+    /// The attempts that no node granted. They suggest that another client holds the lock.
     unanimous: u32,
-    /// Consecutive attempts that a minority granted.
+    /// The consecutive attempts that a minority granted. They suggest a collision with other attempts.
     split: u32,
+    /// When the latest attempt was made.
     last: Option<Moment>,
 }
 
 impl ContentionBackoff {
-    /// Counts a refusal and returns the pause before the next attempt. `is_split` means that a minority granted.
+    /// Counts an attempt that found the name busy, and returns the pause before the next one.
+    ///
+    /// `is_split` means that a minority of the nodes has granted the attempt.
     pub(super) fn next_pause_ms(&self, name: &Name, is_split: bool, now: Moment) -> u64 {
         let is_recent = |streak: &BusyStreak| streak.last.is_some_and(|last| now.since(last) < RESET_AFTER);
         let mut names = lock(&self.0);
@@ -56,7 +63,7 @@ impl ContentionBackoff {
         fastrand::u64(pause / 4..=pause)
     }
 
-    /// Forgets the refusals of a name after a grant.
+    /// Resets the backoff of a name after a grant.
     pub(super) fn reset(&self, name: &Name) {
         lock(&self.0).remove(name);
     }

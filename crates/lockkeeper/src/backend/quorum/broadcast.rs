@@ -1,4 +1,8 @@
-//! Concurrent requests to the nodes of a quorum.
+//! Sends requests to the nodes of a quorum concurrently, and yields their results as they arrive.
+//!
+//! A step usually knows its result once a majority has replied, and must not wait for a slow or dead node. So it can
+//! stop reading at any time, or give the remaining nodes only a short *grace*. Their requests are not cancelled, but
+//! finish in the background.
 
 use std::time::Duration;
 
@@ -16,13 +20,14 @@ use crate::engine::StepError;
 /// The index of a node, and the result of its request.
 type NodeResult<T> = (usize, Result<T, StepError>);
 
-/// One request per node, with the results in order of arrival.
+/// At most one request for each node, with the results in the order of their arrival.
 ///
-/// Requests that are pending on drop finish in the background, so each request must update the owner state itself.
+/// If this value is dropped, the pending requests finish in the background, and their results are discarded. So each
+/// request must record its effect in the owner state by itself.
 pub(super) struct Broadcast<T: Send + 'static> {
     pending: FuturesUnordered<BoxFuture<'static, NodeResult<T>>>,
     began: Instant,
-    /// When waiting for slow nodes ends.
+    /// When the wait for the remaining nodes ends, once `limit_wait` has been called.
     cutoff: Option<Instant>,
 }
 
@@ -35,17 +40,20 @@ impl<T: Send + 'static> Broadcast<T> {
         }
     }
 
+    /// Adds the request for one node. It starts when the broadcast is next polled.
     pub(super) fn send(&mut self, node: usize, request: impl Future<Output = Result<T, StepError>> + Send + 'static) {
         self.pending.push(Box::pin(request.map(move |result| (node, result))));
     }
 
+    /// The number of requests whose results have not been returned yet.
     pub(super) fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// Limits the wait for the remaining nodes, once enough have replied.
+    /// Sets a timeout for the remaining nodes. Call it once enough nodes have replied.
     ///
-    /// They get twice the time that has passed so far, and at least `grace`. Only the first call has an effect.
+    /// They get twice the time that has passed since the broadcast began, and at least `grace`. Only the first call has
+    /// an effect.
     pub(super) fn limit_wait(&mut self, grace: Duration) {
         let now = Instant::now();
         self.cutoff.get_or_insert(now + ((now - self.began) * 2).max(grace));
@@ -59,7 +67,9 @@ impl<T: Send + 'static> Broadcast<T> {
         }
     }
 
-    /// Waits for a majority of replies, then [briefly](Self::limit_wait) for the rest. Returns the replies by node.
+    /// Waits until a majority has succeeded, and then [briefly](Self::limit_wait) for the rest.
+    ///
+    /// Returns the reply of each node, with `None` for a node that failed or was too slow. Fails without a majority.
     pub(super) async fn majority(mut self, quorum: &Quorum, grace: Duration) -> Result<Vec<Option<T>>, StepError> {
         let mut tally = NodeTally::new(quorum);
         let mut replies: Vec<_> = quorum.nodes.iter().map(|_| None).collect();

@@ -1,13 +1,18 @@
-//! Chooses the token of a hold from the grants of the nodes.
+//! Chooses the fencing token of a hold from the tokens that the nodes have granted.
 //!
-//! A majority knows the previous token, so the highest token of *any* majority is above it. The client takes the lowest
-//! such token. It uses that token only if a majority has granted one that is nearly as high. So a minority cannot spread
-//! a token that is far ahead, whether that comes from its clock or from a key.
+//! Each node grants a token from its own clock, so they differ. The chosen one must exceed the previous holder's token.
+//! That token was written back to a majority, and any two majorities share a node. So the highest token of *any*
+//! majority is high enough, and the client takes the lowest token that qualifies. If five nodes grant 10, 11, 12, 13
+//! and 99, it takes 12.
+//!
+//! A node with a wrong clock or a corrupt key may grant a token that is far too high. If that token was chosen and
+//! written back, all nodes would stay that far ahead. So a token is used only if a majority has granted one that is
+//! nearly as high.
 
 use super::tally::NodeTally;
 use crate::error::{NodeOutcome, Refusal};
 
-/// How far the token may lead those of the majority that confirms it, in microseconds: an hour.
+/// How far the chosen token may be above the tokens of the majority that confirms it: an hour, in microseconds.
 const MAX_TOKEN_LEAD: u64 = 3_600_000_000;
 
 const FAR_AHEAD: &str = "its fencing token leads that of another node by more than an hour; check the clocks of the \
@@ -31,14 +36,14 @@ impl NodeGrants {
         self.tokens.insert(index, (token, node));
     }
 
-    /// The token of the hold and the node that granted it, once a majority confirms one.
+    /// The token of the hold, with the node that granted it. `None` until a majority confirms a token.
     pub(super) fn chosen(&self) -> Option<(u64, usize)> {
         let &(token, node) = self.tokens.get(self.majority - 1)?;
         let near = self.tokens.iter().filter(|(other, _)| other + MAX_TOKEN_LEAD >= token);
         (near.count() >= self.majority).then_some((token, node))
     }
 
-    /// How many grants count. They make a majority only if a token is chosen.
+    /// The number of grants that count. While no token can be chosen, this stays below a majority.
     pub(super) fn count(&self) -> usize {
         match self.chosen() {
             Some(_) => self.tokens.len(),
@@ -46,12 +51,17 @@ impl NodeGrants {
         }
     }
 
-    /// Whether a node has granted this very token. A higher one may stem from a wrong key that somebody will remove.
+    /// Whether a node has granted exactly this token, so that the token need not be written back to it.
+    ///
+    /// A higher token is not enough. It may come from a corrupt key, and the node would fall back once that key is
+    /// removed.
     pub(super) fn has_granted(&self, node: usize, token: u64) -> bool {
         self.tokens.contains(&(token, node))
     }
 
-    /// Enters the nodes that granted into the tally of a round that has failed.
+    /// Records the nodes that granted in the tally of a failed round, for its error message.
+    ///
+    /// The nodes whose token is too far ahead are recorded as failed.
     pub(super) fn report(&self, tally: &mut NodeTally<'_>) {
         let (counted, ahead) = self.tokens.split_at(self.count());
         counted.iter().for_each(|&(_, node)| tally.set(node, NodeOutcome::Done));

@@ -1,4 +1,7 @@
-//! Merges the nodes' inspections of one name, and their lists of processes.
+//! Inspects a name on a quorum, and looks up the processes of its holders.
+//!
+//! Each node has its own view of a lock, and the views can differ. This module asks all nodes and merges their replies.
+//! An owner counts as the holder only if a majority has its record. The result also lists the view of each node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +12,7 @@ use crate::backend::recipes::may_be_data;
 use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
 
+/// Inspects the name on all nodes, and merges their views. A majority must reply.
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
     let majority = call.quorum.majority;
     let replies = call.on_all_nodes(step.into(), NO_REPLY_AFTER).await?;
@@ -24,11 +28,11 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     let kinds = || views.iter().map(|view| (view.kind, view.layout));
     let most_common = kinds().max_by_key(|kind| kinds().filter(|other| other == kind).count());
     (merged.kind, merged.layout) = most_common.unwrap_or_default();
-    // A node that granted late may be ahead of the holder's token.
+    // Report the highest token that a majority has reached. A node that granted late may have one above the holder's.
     let tokens: Vec<_> = views.iter().filter_map(|view| view.token).collect();
     merged.token = reached_by(majority, &tokens, |token| *token).copied();
 
-    // An owner holds the lock for as long as a majority has its record.
+    // An owner holds the lock for as long as a majority has its record, so that is the time left to report.
     let mut records: Vec<Holder> = views.into_iter().flat_map(|view| view.holders).collect();
     records.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
     for same_owner in records.chunk_by(|one, next| one.owner == next.owner) {
@@ -39,7 +43,7 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     Ok(merged)
 }
 
-/// Sends a request about processes to all nodes.
+/// Writes or reads process records on all nodes, and merges the results.
 pub(super) async fn processes(
     quorum: Arc<Quorum>,
     request: ProcessRequest,
@@ -51,14 +55,16 @@ pub(super) async fn processes(
     }
     let grace = match request {
         ProcessRequest::Record(_) => CONNECT_GRACE,
-        // A majority has the record.
+        // The record was written to a majority, so any majority of replies includes it.
         ProcessRequest::Read(_) => Duration::ZERO,
         ProcessRequest::ListConnected => NO_REPLY_AFTER,
     };
     Ok(ProcessList::merged(broadcast.majority(&quorum, grace).await?))
 }
 
-/// The item with the highest value that at least `count` items reach.
+/// Returns the item with the `count`th highest value, or `None` if there are fewer items.
+///
+/// At least `count` items have that value or a higher one.
 fn reached_by<T, V: Ord>(count: usize, items: &[T], value: fn(&T) -> V) -> Option<&T> {
     let is_reached = |item: &&T| items.iter().filter(|other| value(other) >= value(item)).count() >= count;
     items.iter().filter(is_reached).max_by_key(|item| value(item))

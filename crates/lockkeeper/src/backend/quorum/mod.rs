@@ -1,8 +1,18 @@
-//! The quorum engine: several independent masters, of which a majority decides (Redlock).
+//! The quorum engine, which stores each mutex on several independent Redis masters (the Redlock algorithm).
 //!
-//! Each [`node`] has its own Redis engine. [`acquire`], [`renewal`], [`release`] and [`inspect`] send one step to all
-//! nodes ([`broadcast`]) and merge the replies ([`tally`]). [`owner_state`] tracks what an owner id may still hold on
-//! each node. [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
+//! The masters are called *nodes*, and do not know of each other. A caller holds the mutex while a majority of them has
+//! its *record*: the ordinary key of a mutex, with its owner id. Any two majorities share a node, so there cannot be
+//! two holders, and a minority of the nodes may fail.
+//!
+//! A node that restarts may have lost its records. So its grants do not count during a *quarantine*, which lasts until
+//! those locks would have expired anyway.
+//!
+//! - Each [`node`] has its own Redis engine.
+//! - [`acquire`], [`renewal`], [`release`] and [`inspect`] perform the steps. They send requests to all nodes with a
+//!   [`broadcast`], and count the replies in a [`tally`].
+//! - [`grants`] chooses one fencing token from those that the nodes have granted.
+//! - [`owner_state`] tracks on which nodes an owner id may still have a record.
+//! - [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
 
 mod acquire;
 mod backoff;
@@ -45,15 +55,19 @@ use crate::engine::{
 };
 use crate::error::Error;
 
-/// Minimum wait for the remaining nodes once a majority is connected, so that duplicate nodes are detected at once.
+/// The shortest wait for the remaining nodes once a majority is connected.
+///
+/// It lets `ready` notice right away if two nodes are the same server.
 const CONNECT_GRACE: Duration = Duration::from_millis(50);
 
 const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
 
-/// Why a quorum stores no other object. A node that was unreachable would keep an old queue, count or term.
+/// The reason why a quorum supports only ordinary mutexes.
+///
+/// Other objects have a queue, a count or a term, and a node that was unreachable would come back with an old one.
 const ONLY_MUTEXES: &str = "its state would have to be the same on all nodes; use an ordinary mutex, or one server";
 
-/// Keeps the state on several independent masters.
+/// The engine that stores mutexes on several independent masters.
 pub(crate) struct QuorumEngine {
     quorum: Arc<Quorum>,
     signals: Arc<SignalTable>,
@@ -72,7 +86,7 @@ struct Quorum {
     min_quarantine: Duration,
     /// The longest lease requested so far.
     longest_lease_ms: AtomicU64,
-    /// Only the first attempt to connect logs the unreachable nodes.
+    /// Whether `connect` has run before. Only its first run logs the unreachable nodes.
     has_tried_connecting: AtomicBool,
 }
 
@@ -121,6 +135,7 @@ impl QuorumEngine {
 }
 
 impl Quorum {
+    /// Connects to all nodes, and succeeds if a majority is reachable.
     async fn connect(self: Arc<Self>) -> Result<(), StepError> {
         let is_first = !self.has_tried_connecting.swap(true, Ordering::Relaxed);
         let mut broadcast = Broadcast::new();
@@ -136,18 +151,20 @@ impl Quorum {
         broadcast.majority(&self, CONNECT_GRACE).await.map(drop)
     }
 
-    /// Raises the quarantine to a requested lease.
+    /// Records a requested lease, so that the quarantine lasts at least that long.
     fn note_lease(&self, lease_ms: u64) {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
     }
 
-    /// The uptime after which a node counts. By then every lock that it lost in a restart has expired.
+    /// How long a node must be up before its grants count. By then, every lock that it lost in a restart has expired.
     fn quarantine(&self) -> Duration {
         let longest_lease = Duration::from_millis(self.longest_lease_ms.load(Ordering::Acquire));
         self.min_quarantine.max(longest_lease)
     }
 
-    /// Whether a node is known to be the same server as an earlier one. That server could form a majority alone.
+    /// Whether a node is known to be the same server as an earlier one in the list.
+    ///
+    /// Such a server would have several votes, and could form a majority alone.
     fn is_duplicate(&self, node: usize) -> bool {
         let run_id = self.nodes[node].run_id();
         run_id.is_some() && self.nodes[..node].iter().any(|other| other.run_id() == run_id)
@@ -175,6 +192,7 @@ impl QuorumCall {
     }
 }
 
+/// Performs one step on the quorum.
 fn perform(
     quorum: Arc<Quorum>,
     connection_kind: ConnectionKind,
@@ -195,7 +213,8 @@ fn perform(
             Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
             Step::Release(step) => {
                 let (released, is_final) = release::release(&call, &step).await?;
-                // Each node has its own clock, so it is unknown how long a request may still run.
+                // A stray request expires by its node's own clock, so there is no common time at which the release
+                // becomes final. It stays open until all nodes are known to be clean.
                 open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
                 let state = call.quorum.owners.get(&step.owner);
                 outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
@@ -236,7 +255,7 @@ impl Engine for QuorumEngine {
         Box::pin(on_any_runtime(&self.quorum.keeper, work))
     }
 
-    /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.
+    /// Scans the nodes one after another. An unreachable minority is skipped, because each held lock is on a majority.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
@@ -264,7 +283,7 @@ impl Engine for QuorumEngine {
 
     fn support(&self, target: &Target) -> Support {
         Support {
-            refusal: (target.spec.kind != ObjectKind::Mutex).then_some(ONLY_MUTEXES),
+            unsupported: (target.spec.kind != ObjectKind::Mutex).then_some(ONLY_MUTEXES),
             hands_off_remotely: false,
             ..Support::of(target.spec)
         }

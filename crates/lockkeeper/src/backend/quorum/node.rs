@@ -1,4 +1,8 @@
-//! One node of a quorum, and whether it has restarted.
+//! One node of a quorum, and the check whether it has restarted.
+//!
+//! A node that has restarted may have lost its locks, and would grant them a second time. So its grants do not count
+//! until it has been up for the quorum's *quarantine*. A *run* is the life of one server process, from its start to its
+//! exit.
 
 use std::sync::Arc;
 
@@ -13,6 +17,8 @@ use crate::base::clock::{Clock, Moment};
 use crate::engine::{Cause, Engine, ConnectionKind, StepError, Subscription};
 
 /// What a quorum needs from the engine of one node, besides its steps.
+///
+/// This is a trait so that the simulation can replace the Redis engine.
 pub(crate) trait NodeEngine: Engine {
     /// Connects, if there is no connection.
     fn reach(&self) -> BoxFuture<'_, Result<(), StepError>>;
@@ -20,7 +26,7 @@ pub(crate) trait NodeEngine: Engine {
     /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
     fn run(&self, connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
 
-    /// Returns the server's run as of the latest connection, or `None` if there was none or restarts are not tracked.
+    /// Returns the run that the latest connection has found. `None` without one, or if restarts are not tracked.
     fn known_run(&self) -> Result<Option<ServerRun>, StepError>;
 
     /// Subscribes to a channel by its name.
@@ -65,12 +71,14 @@ impl QuorumNode {
         Some(self.engine.known_run().ok()??.id)
     }
 
-    /// Connects if necessary and checks that the node may grant. Returns a number that changes with each restart.
+    /// Connects if necessary, and checks that the node is not in quarantine.
     ///
-    /// The number is `None` for a durable node, whose restarts are not tracked.
+    /// Returns the number of its current run, which changes with each restart. The number is `None` for a node that is
+    /// configured as durable, whose restarts are not tracked.
     ///
     /// # Errors
-    /// [`Cause::Quarantined`] if the node restarted recently and may have lost locks; errors of connecting.
+    /// [`Cause::Quarantined`] if the node has restarted recently and may have lost locks, or the error of a failed
+    /// connection.
     pub(super) async fn check_uptime(&self, call: &QuorumCall) -> Result<Option<u64>, StepError> {
         let Some(run) = self.engine.run(call.connection_kind, call.until).await? else {
             return Ok(None);

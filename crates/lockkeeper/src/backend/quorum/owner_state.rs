@@ -1,8 +1,11 @@
-//! What one owner id may still hold on each node.
+//! Tracks on which nodes an owner id may still have a record, to decide when its release is final.
 //!
-//! Each node has its own clock, so each has its own [`InFlightRequests`]. A node is *clean* once it has run a release
-//! later than every request that could still grant to this owner.
-//! A release is final when all nodes are clean.
+//! A step on a quorum returns once a majority has replied. The requests to the other nodes may then still be on their
+//! way, and can create a record after the release has passed there. Such a leftover would block that node until its
+//! lease expires. So the client keeps releasing until every node is *clean*. A node is clean if it never got a record
+//! of this owner id, or has run a release later than every request that could create one.
+//!
+//! Those times are on the node's own clock, so each node has its own [`InFlightRequests`].
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -14,36 +17,40 @@ use crate::base::owner::Owner;
 use crate::base::random::HashMap;
 use crate::engine::InFlightRequests;
 
-/// A smaller table is not swept for abandoned owner ids.
+/// Abandoned owner ids are removed from the table only once it has this many entries.
 const MIN_SWEEP_SIZE: usize = 256;
 
 /// The state of one owner id on all nodes.
 #[derive(Default)]
 pub(super) struct OwnerState {
     pub(super) nodes: Vec<NodeState>,
-    /// The token of the hold, once a majority has granted it. A repeated request gets the same token.
+    /// The token of the hold, once a majority has granted it. A retry gets the same token.
     pub(super) token: OnceLock<u64>,
-    /// The last attempt is known to have no majority, so its records were never part of a hold.
-    pub(super) refused: AtomicBool,
+    /// Whether the last attempt found the lock busy. Its records on a minority of the nodes were then never part of a
+    /// hold.
+    pub(super) was_busy: AtomicBool,
+    /// Whether a release has begun, after which no further acquire may be sent.
     revoked: AtomicBool,
     /// Notified when the owner id is revoked and when a request ends.
     changed: Notify,
-    /// The services' requests for this owner id. They are dropped when the id is abandoned.
+    /// The services' record of this owner id's requests. Once they have dropped it, the owner id is abandoned.
     in_use: Weak<InFlightRequests>,
 }
 
 /// The state of one owner id on one node. Times are microseconds on the node's clock.
 pub(super) struct NodeState {
     pub(super) requests: Arc<InFlightRequests>,
-    /// The last time at which the node had a record of the owner.
+    /// The latest time at which the node is known to have had a record of the owner. 0 if it never had one.
     held_at: AtomicU64,
-    /// The last time at which the node ran a release.
+    /// The latest time at which the node ran a release. 0 if it never did.
     released_at: AtomicU64,
+    /// Whether any release has removed a record here.
     freed: AtomicBool,
-    has_refused: AtomicBool,
-    /// Unfinished acquire requests. Unlike `requests`, this includes those that still wait for a connection.
+    /// Whether the node has replied busy to any acquire.
+    has_replied_busy: AtomicBool,
+    /// The number of unfinished acquires. Unlike `requests`, this includes those that still wait for a connection.
     acquiring: AtomicU32,
-    /// Unfinished release requests.
+    /// The number of unfinished releases.
     releasing: AtomicU32,
 }
 
@@ -54,7 +61,7 @@ impl OwnerState {
             held_at: AtomicU64::new(0),
             released_at: AtomicU64::new(0),
             freed: AtomicBool::new(false),
-            has_refused: AtomicBool::new(false),
+            has_replied_busy: AtomicBool::new(false),
             acquiring: AtomicU32::new(0),
             releasing: AtomicU32::new(0),
         };
@@ -65,12 +72,14 @@ impl OwnerState {
         })
     }
 
-    /// Counts an acquire request while the guard lives. The request may be sent after its step has returned.
+    /// Counts an acquire on one node as unfinished, until the returned guard is dropped.
+    ///
+    /// The node is not clean meanwhile, because the request may still be sent after its step has returned.
     pub(super) fn acquiring(self: &Arc<Self>, node: usize) -> CountedRequest {
         self.count_request(node, |node| &node.acquiring)
     }
 
-    /// Counts a release request while the guard lives.
+    /// Counts a release on one node as unfinished, until the returned guard is dropped.
     pub(super) fn releasing(self: &Arc<Self>, node: usize) -> CountedRequest {
         self.count_request(node, |node| &node.releasing)
     }
@@ -89,18 +98,22 @@ impl OwnerState {
         self.nodes.iter().all(NodeState::is_clean)
     }
 
-    /// How many nodes have shown by a reply that they have no record of the owner. A dead node is clean without one.
+    /// The number of nodes that have shown by a reply that they have no record of the owner.
+    ///
+    /// Being clean is not enough. A dead node is clean if no request was sent to it, but no other client can acquire
+    /// there.
     pub(super) fn vacated_nodes(&self) -> usize {
         let has_vacated = |node: &&NodeState| {
             node.released_at.load(Ordering::Acquire) > 0
-                || (node.has_refused.load(Ordering::Acquire) && node.is_clean())
+                || (node.has_replied_busy.load(Ordering::Acquire) && node.is_clean())
         };
         self.nodes.iter().filter(has_vacated).count()
     }
 
-    /// Stops all acquire requests of this owner id that have not been sent yet.
+    /// Stops all acquires of this owner id that have not been sent yet.
     ///
-    /// A request that starts at the same time either sees this, or keeps its node from being clean.
+    /// An acquire may start on another thread at the same time. It counts itself before it checks this flag. So either
+    /// it sees the flag and is not sent, or the release sees that its node is not clean.
     pub(super) fn revoke(&self) {
         self.revoked.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
@@ -110,7 +123,7 @@ impl OwnerState {
         self.revoked.load(Ordering::SeqCst)
     }
 
-    /// Waits for a condition that depends on revocation or on the end of requests.
+    /// Waits until `condition` holds. It is checked again after a revocation, and whenever a request ends.
     pub(super) async fn wait_until(&self, condition: fn(&Self) -> bool) {
         loop {
             // Created before the check, so that it receives every later `notify_waiters`.
@@ -124,23 +137,24 @@ impl OwnerState {
 }
 
 impl NodeState {
+    /// Records that the node had a record of the owner at this time, as a grant or a renewal has shown.
     pub(super) fn note_held(&self, server_time: u64) {
         self.held_at.fetch_max(server_time, Ordering::AcqRel);
     }
 
-    /// The last time at which the node had a record of the owner.
+    /// The latest time at which the node is known to have had a record of the owner.
     pub(super) fn held_at(&self) -> u64 {
         self.held_at.load(Ordering::Acquire)
     }
 
-    /// Like [`held_at`](Self::held_at), but `None` while a request may still run.
+    /// Like [`held_at`](Self::held_at), but `None` while any request to the node may still run.
     pub(super) fn held_at_if_settled(&self) -> Option<u64> {
         let is_settled = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
         is_settled.then(|| self.held_at())
     }
 
-    pub(super) fn note_refused(&self) {
-        self.has_refused.store(true, Ordering::Release);
+    pub(super) fn note_busy(&self) {
+        self.has_replied_busy.store(true, Ordering::Release);
     }
 
     pub(super) fn note_released(&self, freed: bool, server_time: u64) {
@@ -155,18 +169,19 @@ impl NodeState {
 
     /// Whether the node has no record of the owner, and no earlier request can still create one.
     pub(super) fn is_clean(&self) -> bool {
-        // The order of the loads matters: a request that ends meanwhile shows in at least one of them.
+        // The order of the loads matters. A request records its result before it stops being counted, so one that ends
+        // meanwhile shows in at least one of them.
         if self.acquiring.load(Ordering::SeqCst) > 0 {
             return false;
         }
         let open_until = self.requests.open_until();
         let latest = open_until.max(self.held_at.load(Ordering::Acquire));
-        // Strictly earlier, because the order within one microsecond is unknown.
+        // The release must be strictly later, because the order of two requests within one microsecond is unknown.
         latest == 0 || latest < self.released_at.load(Ordering::Acquire)
     }
 }
 
-/// Counts a request to one node, from before it is sent until it ends.
+/// A guard that counts a request to one node as unfinished, from before it is sent until it ends.
 pub(super) struct CountedRequest {
     state: Arc<OwnerState>,
     node: usize,
@@ -192,7 +207,9 @@ struct OwnerTable {
 }
 
 impl OwnerStates {
-    /// Returns the state of an owner id, and creates it if necessary. It is not swept while `requests` lives.
+    /// Returns the state of an owner id, and creates it if necessary.
+    ///
+    /// The state is not removed as abandoned while `requests` is alive.
     pub(super) fn track(&self, owner: &Owner, requests: &Arc<InFlightRequests>, nodes: usize) -> Arc<OwnerState> {
         let mut table = lock(&self.0);
         if let Some(state) = table.states.get(owner) {
@@ -207,7 +224,7 @@ impl OwnerStates {
         state
     }
 
-    /// The state of a tracked owner id. An untracked one may have a record on any node.
+    /// The state of an owner id, or `None` if it is not tracked. An untracked owner id may have a record on any node.
     pub(super) fn get(&self, owner: &Owner) -> Option<Arc<OwnerState>> {
         lock(&self.0).states.get(owner).cloned()
     }

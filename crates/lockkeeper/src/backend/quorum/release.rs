@@ -1,4 +1,10 @@
-//! Releases a lock on all nodes.
+//! Releases a mutex on the nodes of a quorum.
+//!
+//! A release has two jobs. It must tell the caller quickly whether the hold was released, for which a majority is
+//! enough. And it must remove the owner's record from every node, because a leftover would block that node until it
+//! expires. So a release returns early, and reports whether it is *final*. The services retry it until it is.
+//!
+//! The same step also cleans up after an attempt that got only a minority of the nodes.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -15,18 +21,22 @@ use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{ForceRelease, Release, Released, Reply, StepError, TypedStep};
 use crate::error::NodeOutcome;
 
-/// How long a release waits for earlier releases of the same owner id, instead of sending duplicates.
+/// How long a release waits for unfinished earlier releases of the same owner id, whose results may save it requests.
 const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(50);
 
-/// Minimum wait for slow nodes in a forced release, once a majority has replied.
+/// The shortest wait for slow nodes in a forced release, once a majority has replied.
 const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
 
-/// Releases on every node that may have a record of the owner. Returns the outcome, and whether it is final.
+/// Releases on every node that may have a record of the owner. Returns the outcome, and whether the release is final.
 ///
-/// The hold was *freed* if a majority freed it, counting earlier releases of the same owner id. It was *not there* if
-/// a majority had no record. With mixed replies the other nodes get only a short time: the lock is already available
-/// on a majority, and the next caller must not wait for a slow or dead node. After a refused attempt, any majority of
-/// replies is enough.
+/// The outcome is:
+///
+/// - `Freed` if a majority has removed a record. Earlier releases of the same owner id count too.
+/// - `NotThere` if a majority had no record.
+/// - `Unclear` if a majority has replied, but with mixed results, and the other nodes do not decide it in a short time.
+///   The lock is then already free on a majority, so the next caller must not wait for a slow or dead node.
+///
+/// After an attempt that found the lock busy, there is no hold to report on. Any majority of replies is then enough.
 pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Released, bool), StepError> {
     let quorum = &call.quorum;
     let tracked = quorum.owners.get(&step.owner);
@@ -38,13 +48,13 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
         let _ = timeout_at(call.until.min(Instant::now() + EARLIER_RELEASE_WAIT), earlier_releases).await;
     }
 
-    let was_refused = || state.refused.load(Ordering::Acquire);
+    let was_busy = || state.was_busy.load(Ordering::Acquire);
     let mut step = Release {
         is_uncontended: step.is_uncontended && is_tracked,
         ..Release::new(&step.target, &step.owner)
     };
-    if was_refused() {
-        // Removing the records of a refused attempt must not wake waiters: another owner probably holds the lock.
+    if was_busy() {
+        // The attempt never held the lock, and another owner probably does. So this clean-up must not wake the waiters.
         step.target = Arc::new(step.target.without_signal());
     }
     let mut broadcast = Broadcast::new();
@@ -66,16 +76,17 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
         return Ok((freed_if(tally.has_majority(), 0), true));
     }
 
+    // The largest number of subscribers that any node has signalled.
     let mut most_receivers = 0;
-    // Nodes that were clean without a request do not decide the outcome alone.
+    // Whether any node has replied. The nodes that were clean without a request must not decide the outcome alone.
     let mut has_reply = false;
-    // Nodes without a record, where an earlier request with a lost reply may have freed it.
+    // The number of nodes that had no record, but where an earlier request with a lost reply may have removed it.
     let mut unclear = 0;
     let outcome = loop {
         let freed = tally.count(&NodeOutcome::Done);
         let is_certain = tally.has_majority() || tally.is_gone();
         let is_available = freed + tally.count(&NodeOutcome::NotThere) + unclear >= quorum.majority;
-        if is_available && was_refused() {
+        if is_available && was_busy() {
             break Some(freed_if(freed > 0, most_receivers));
         }
         // For an untracked owner id, only the results of all nodes make the release final.
@@ -119,6 +130,7 @@ const fn freed_if(freed: bool, receivers: u64) -> Released {
     }
 }
 
+/// Releases on one node, and records the result in the owner state.
 async fn release_on_node(
     call: QuorumCall,
     node: usize,
@@ -126,7 +138,8 @@ async fn release_on_node(
     state: Arc<OwnerState>,
 ) -> Result<Reply, StepError> {
     let _releasing = state.releasing(node);
-    // The cheaper request reports no time. That is enough if it is known to follow all requests of this owner id.
+    // The cheap release of an uncontended mutex reports no server time, so it cannot prove that it came after all other
+    // requests. It is allowed only if none of them can still run. It is then known to be later than `held_at`.
     let follows = state.nodes[node].held_at_if_settled();
     step.is_uncontended &= follows.is_some();
     let answer = call.on_node(node, step.into()).await?;

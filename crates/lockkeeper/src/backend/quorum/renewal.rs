@@ -1,4 +1,11 @@
-//! Renews holds on a majority, and restores them on nodes that lost their record.
+//! Renews holds on a quorum, and restores their records on nodes that lack them.
+//!
+//! A batch of renewals goes to all nodes. A hold is renewed if a majority has renewed it, and lost if a majority has no
+//! record of it.
+//!
+//! A node may lack the record of a valid hold, because it has restarted or did not grant the acquire. A long hold would
+//! thus end up on ever fewer nodes, until one more failure loses it. So after a successful renewal, the client acquires
+//! the lock again on such nodes, in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +22,16 @@ use crate::base::task;
 use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
 use crate::error::NodeOutcome;
 
-/// Minimum wait for slow nodes once part of a batch is decided. The undecided holds are retried.
+/// The shortest wait for slow nodes once some holds of a batch are decided. The services retry the undecided ones.
 const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 
-/// How many holds one task restores in sequence. A burst of restores would delay the node's next renewals.
+/// How many holds one task restores, one after another. Restoring all at once would delay the node's next renewals.
 const RESTORES_PER_TASK: usize = 32;
 
 /// The entries of one renewal, each with the state of its owner id.
 type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 
+/// Renews a batch of holds on all nodes, and returns one result for each hold.
 pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
     let quorum = &call.quorum;
     let track = |entry: Renew| {
@@ -57,7 +65,8 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
         }
     }
 
-    // Only holds that a majority has just confirmed are restored. That includes nodes that reply later.
+    // Restore only the holds that a majority has just confirmed. This also covers the nodes that reply after this step
+    // has returned.
     let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
     let call = call.clone();
     let restore_missing = move |(node, reply)| {
@@ -83,7 +92,7 @@ fn verdict(tally: &NodeTally<'_>) -> Option<Renewed> {
     tally.has_majority().then_some(Renewed::Held).or_else(gone)
 }
 
-/// One node's result for one entry. A failed request fails all entries.
+/// One node's result for the hold at `index`. If the whole request has failed, that is the error of every hold.
 fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result<&Renewed, &StepError>> {
     match reply {
         Ok(Reply::Renewed(results)) => results.get(index).map(Result::as_ref),
@@ -91,6 +100,7 @@ fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result
     }
 }
 
+/// Sends the batch to one node, and records in the owner states which holds it has.
 async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
     let entries = batch.iter().map(|(entry, state)| Renew {
         requests: Arc::clone(&state.nodes[node].requests),

@@ -1,7 +1,11 @@
 //! Merges the signals of all nodes into one channel.
 //!
-//! A signal from any node counts. A release is published on a majority, so the merged subscription is live while the
-//! subscriptions of a majority are.
+//! Each node that releases a lock publishes its own signal, so one release arrives several times. One task for each
+//! channel subscribes on all nodes, and relays a single signal for each release. A signal from any one node is enough
+//! for that.
+//!
+//! A release runs on a majority of the nodes, and any two majorities share a node. So the merged subscription misses no
+//! release, and counts as *live*, while the subscriptions on a majority are live.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,7 +17,9 @@ use tokio::time::{Instant, timeout_at};
 use super::Quorum;
 use crate::engine::{Channel, Subscription};
 
-/// How long the first signal of a release waits for those of a majority. An earlier attempt would be refused.
+/// How long the first signal of a release is held back, until a majority of the nodes has signalled too.
+///
+/// A waiter that tried earlier would still find the lock busy on most nodes.
 const MAJORITY_SIGNAL_WAIT: Duration = Duration::from_millis(2);
 
 /// For this long after a relayed signal, one signal from each remaining node counts as the same release.
@@ -24,18 +30,18 @@ struct NodeSubscription {
     subscription: Subscription,
     signals_seen: u64,
     is_live: bool,
-    /// The node has sent a signal that is not relayed yet.
+    /// Whether the node has sent a signal that is not relayed yet.
     has_signal: bool,
-    /// Until then, the node's next signal duplicates one that was already relayed.
+    /// Until this time, the node's next signal is ignored, because it belongs to a release that was already relayed.
     duplicate_until: Option<Instant>,
 }
 
 impl NodeSubscription {
-    /// Reads the state of the channel.
+    /// Checks whether the node has sent a new signal, and whether its subscription is live.
     fn update(&mut self) {
         let channel = self.subscription.channel();
         let (count, is_live) = (channel.count(), channel.is_live());
-        // A change of liveness also raises the count, but is not a release.
+        // The count also rises when the subscription becomes live or stops being live. That is no sign of a release.
         if count - self.signals_seen > u64::from(is_live != self.is_live) {
             self.has_signal |= self.duplicate_until.take().is_none_or(|until| Instant::now() >= until);
         }

@@ -1,4 +1,7 @@
-//! Counts the outcomes of one step on the nodes.
+//! Counts how one step has ended on each node of a quorum.
+//!
+//! The steps record each reply or error here, and ask whether a majority agrees. If none does, the tally builds the
+//! error for the caller, which lists the outcome on every node.
 
 use std::time::Duration;
 
@@ -7,14 +10,15 @@ use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Cause, NoQuorum, StepError, no_reply};
 use crate::error::{Effect, NodeOutcome, Refusal};
 
+/// The outcome of one step on each node. All nodes start as pending.
 pub(super) struct NodeTally<'a> {
     quorum: &'a Quorum,
     outcomes: Vec<NodeOutcome>,
-    /// How long each node was silent whose request timed out.
+    /// The nodes whose requests have timed out, each with the length of its silence.
     silences: Vec<(usize, Duration)>,
     /// Whether the step may have run on any node.
     effect: Effect,
-    /// The first report of a key of another kind.
+    /// The first error that reported another kind of object under the name.
     wrong_kind: Option<Cause>,
 }
 
@@ -36,7 +40,7 @@ impl<'a> NodeTally<'a> {
         self.outcomes[node] = outcome;
     }
 
-    /// Counts the result of a step for which every reply is a success, and returns the reply.
+    /// Records the result of a step for which any reply is a success, and returns the reply.
     pub(super) fn record<T>(&mut self, node: usize, result: Result<T, StepError>) -> Option<T> {
         match &result {
             Ok(_) => self.set(node, NodeOutcome::Done),
@@ -45,6 +49,7 @@ impl<'a> NodeTally<'a> {
         result.ok()
     }
 
+    /// Records the error of one node.
     pub(super) fn failed(&mut self, node: usize, error: &StepError) {
         if error.effect == Effect::Possible {
             self.effect = Effect::Possible;
@@ -84,7 +89,10 @@ impl<'a> NodeTally<'a> {
         self.count(&NodeOutcome::NotThere) >= self.quorum.majority
     }
 
-    /// The longest silence, if the nodes that are only silent could still have completed a majority.
+    /// The longest silence of a node, if the step may have failed only because nodes were slow.
+    ///
+    /// That is the case if the nodes that replied and the silent ones together are a majority. The services then treat
+    /// the error as a timeout.
     fn decisive_silence(&self) -> Option<Duration> {
         let (mut possible, mut longest) = (0, None);
         for (node, outcome) in self.outcomes.iter().enumerate() {
@@ -98,7 +106,9 @@ impl<'a> NodeTally<'a> {
         longest.filter(|_| possible >= self.quorum.majority)
     }
 
-    /// The error for a step without a majority. If keys of another kind rule out any majority, that is the cause.
+    /// Builds the error for a step without a majority.
+    ///
+    /// If so many nodes hold another kind of object that no majority is possible, the error reports that instead.
     pub(super) fn no_quorum(self) -> StepError {
         let needed = self.quorum.majority;
         let effect = self.effect;

@@ -1,29 +1,38 @@
-//! The trait that maps an object's steps to script calls, and the calls that several objects share.
+//! Turns steps into calls of Lua scripts.
+//!
+//! Each object implements [`Calls`] in the `redis.rs` of its folder. The Redis engine asks that implementation for the
+//! script and its arguments, and sends the call. The functions at the end of this file build the keys and arguments
+//! that several scripts have in common.
 
 use redis::{Cmd, Value};
 
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall};
 use crate::engine::{Acquire, Action, Layout, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
 
-/// Renews locks that are a hash with the owner id as a field.
+/// The script that renews locks which are stored as a hash, with the owner id as a field.
 pub(crate) static RENEW: Script = Script::new("renew", &[], include_str!("renew.lua"));
 
-/// The time in which a request may take effect. It is sent as two arguments.
+/// The time span in which a request may take effect. A script receives it as two arguments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
-    /// The server refuses the request after this time, in microseconds of server time.
+    /// The use-by, in microseconds of server time. If the script runs later than this, it changes nothing.
     pub(crate) use_by: u64,
-    /// The response limit in microseconds.
-    pub(crate) limit: u64,
+    /// The request's timeout in microseconds.
+    ///
+    /// The script rejects a use-by that is more than twice this far ahead, because the client's estimate of the
+    /// server's clock must then be wrong.
+    pub(crate) timeout: u64,
 }
 
 impl ScriptArg for Window {
     fn add_to(&self, command: &mut Cmd) {
-        command.arg(self.use_by).arg(self.limit);
+        command.arg(self.use_by).arg(self.timeout);
     }
 }
 
-/// The script calls of one kind of object. Each step is one script; steps that the object lacks are refused.
+/// Builds the script calls of one kind of object. Each step is one script call.
+///
+/// An object overrides the methods for the steps that it has. By default, the other steps fail with an error.
 pub(crate) trait Calls: Sync {
     /// All scripts that the object runs.
     fn scripts(&self) -> Vec<&'static Script>;
@@ -32,7 +41,7 @@ pub(crate) trait Calls: Sync {
         Err(StepError::not_offered(&step.target))
     }
 
-    /// The small script that is tried first, if the object has one.
+    /// The call of a cheaper script that the engine tries before `acquire`. `None` if the object has no such script.
     fn acquire_uncontended(&self, _: &Acquire, _: Window) -> Option<ScriptCall> {
         None
     }
@@ -42,7 +51,7 @@ pub(crate) trait Calls: Sync {
         &RENEW
     }
 
-    /// Renews a batch of holds with the same mode, lease and longest lease.
+    /// Builds one call that renews a batch of holds. They must have the same mode, lease and longest lease.
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         renew_locks_call(self.renewal(batch[0].target.spec), batch, window)
     }
@@ -59,7 +68,7 @@ pub(crate) trait Calls: Sync {
         Err(StepError::not_offered(&step.target))
     }
 
-    /// Parses the reply to an operation, after its status and the server time.
+    /// Parses the reply to an operation. `reply` is the part that follows the status and the server time.
     fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
         Some(match (action, reply) {
             (_, &[Value::Int(number)]) => Outcome::Number(number),
@@ -76,7 +85,10 @@ pub(crate) trait Calls: Sync {
     }
 }
 
-/// Calls a script that uses `grant` of `grant.lua`. Its own `keys` and `argument` follow the common ones.
+/// Builds the call of a script that grants through the function `grant` in `grant.lua`.
+///
+/// That function expects three keys and five arguments, which come first. The script's own `keys` and `argument`
+/// follow.
 pub(super) fn grant_call(
     script: &'static Script,
     step: &Acquire,
@@ -89,7 +101,7 @@ pub(super) fn grant_call(
     script.call_joined(&common, keys, &[&step.owner, &(step.lease, block), &window, argument])
 }
 
-/// Calls a script that uses `uncontended.lua`.
+/// Builds the call of a script that acquires an uncontended mutex through `uncontended.lua`.
 pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
     let target = &*step.target;
     let keys = [
@@ -102,7 +114,9 @@ pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: 
     script.call_joined(&keys, target.grant_key().as_slice(), &arguments)
 }
 
-/// Calls a script that uses `number.lua`. Its own `keys` follow the counter, the leased permits and the kind record.
+/// Builds the call of a script that reads the counter of a semaphore or latch through `number.lua`.
+///
+/// The first three keys are the counter, the leased permits and the kind record. The script's own `keys` follow.
 pub(super) fn counter_call(
     script: &'static Script,
     target: &Target,
@@ -113,7 +127,9 @@ pub(super) fn counter_call(
     script.call_joined(&common, keys, arguments)
 }
 
-/// Calls a script that uses `renewal.lua`. Its own `arguments` come between the common ones and the owner ids.
+/// Builds the call of a script that renews a batch through `renewal.lua`.
+///
+/// The arguments are the window and the two leases, then the script's own `arguments`, and then the owner ids.
 pub(super) fn renewal_call(
     script: &'static Script,
     batch: &[&Renew],
@@ -126,7 +142,7 @@ pub(super) fn renewal_call(
     script.call(keys, &[&window, &lease, &longest.max(lease), arguments, &owners])
 }
 
-/// Renews locks, and the keys of their grant records.
+/// Builds the call that renews a batch of locks. Grant records that have a key of their own are renewed too.
 pub(super) fn renew_locks_call(script: &'static Script, batch: &[&Renew], window: Window) -> ScriptCall {
     let spec = batch[0].target.spec;
     let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());

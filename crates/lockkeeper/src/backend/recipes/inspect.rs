@@ -1,4 +1,7 @@
-//! Turns the stored keys of a name into an inspection. Both engines share this.
+//! Works out which object is stored under a name, and who holds it or waits for it.
+//!
+//! An inspection gets only a name, so it must recognise the kind of object from the stored keys. The Redis engine and
+//! the embedded engine each read those keys into a [`StoredKeys`], and then call the same code here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +16,7 @@ use crate::base::owner::{has_owner_shape, may_be_plain, process_of};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, Layout, NO_MARK, all_specs};
 
+/// Interprets the keys of one name.
 pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let grant = take_grant(&mut stored.content).or(stored.grant);
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
@@ -31,13 +35,14 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
                 Some(READ_MODE | WRITE_MODE) => rwlock::inspect(fields, &stored),
                 Some(ELECTION_MODE) => election::inspect(fields, &stored, grant),
                 Some(BARRIER_MODE) => barrier::inspect(fields, &stored),
-                // Another program may have such a field too.
+                // The hash belongs to an application, which happens to use a field `mode` too.
                 Some(_) => None,
             };
             found.unwrap_or_else(|| ObjectKind::Other("hash").into())
         }
     };
-    // Only Lockkeeper's exclusive grants have a record. Beside another holder, it is left from an earlier one.
+    // Only Lockkeeper's exclusive holds have a grant record. If the holder is a reader, a permit or a client of another
+    // library, the record is left over from an earlier hold, and its age does not apply.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));
     for holder in &mut found.holders {
         if (holder.writes || !is_shared) && process_of(&holder.owner).is_some() {
@@ -51,7 +56,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     }
 }
 
-/// Whether an apparent lock has holders that no library writes.
+/// Whether a key that looks like a lock may be application data, because no lock library would write its holders.
 pub(crate) fn may_be_data(found: &Inspection) -> bool {
     let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
     let is_plain = |holder: &Holder| may_be_plain(&holder.owner, holder.time_left.is_some());
@@ -73,7 +78,7 @@ fn take_grant(content: &mut KeyContent) -> Option<GrantRecord> {
     GrantRecord::parse(&fields.remove(&field)?)
 }
 
-/// Inspects a name whose key does not exist. It may still have waiters.
+/// Inspects a name whose main key does not exist. A free fair mutex or read-write lock may still have waiters.
 fn waited_for(stored: StoredKeys) -> Inspection {
     let (kind, waiting) = match (stored.fair_queue, stored.writers) {
         (waiting, _) if !waiting.is_empty() => (Some(ObjectKind::FairMutex), waiting),
@@ -101,8 +106,9 @@ fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<
     fields.iter().map(holder).collect()
 }
 
+/// Describes a held mutex with its waiters.
 fn lock(layout: Layout, holders: Vec<Holder>, stored: StoredKeys) -> Inspection {
-    // A fair mutex can be recognised only by its waiters.
+    // A fair mutex has the same hash as an ordinary one. Only its queue of waiters tells them apart.
     let (kind, waiting) = match stored.fair_queue {
         waiting if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
         _ => (ObjectKind::Mutex, stored.queue),
@@ -115,7 +121,10 @@ fn lock(layout: Layout, holders: Vec<Holder>, stored: StoredKeys) -> Inspection 
     }
 }
 
-/// Inspects a number as a semaphore or latch. One with an expiry and no record is a hand-written lock's owner id.
+/// Inspects a string as the counter of a semaphore or latch. Returns `None` if it is not such a counter.
+///
+/// A hand-written lock may use a number as its owner id. So a number that expires counts as a lock, unless a kind
+/// record or leased permits show that it is a counter.
 fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     let is_known = stored.permits.is_some() || stored.number_kind.is_some();
     if text.parse::<i64>().is_err() || !is_known && stored.time_left.is_some() {

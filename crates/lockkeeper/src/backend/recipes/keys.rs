@@ -1,4 +1,10 @@
-//! The keys and channels of an object on Redis.
+//! The names of an object's keys and channels on Redis.
+//!
+//! The *main key* of an object is its name. Its other keys, the *helper keys*, contain that name as a hash tag, so that
+//! a cluster keeps them all in one slot. For example, the mutex `lock:a` has its queue in `lockkeeper_queue:{lock:a}`.
+//! Keys and channels that start with `redisson` must match Redisson's own, because both libraries share those locks.
+//!
+//! `docs/protocol.md` describes the values of all these keys.
 
 use std::sync::OnceLock;
 
@@ -7,19 +13,22 @@ use crate::base::name::{Name, check_unreserved};
 use crate::base::owner::Owner;
 use crate::engine::{Layout, ObjectSpec, Target, Topic};
 
-/// The starts of the helper keys that can exist without their main key: a fair mutex's queue, and a job's mark.
+/// The prefixes of the helper keys that can exist without their main key: a fair mutex's queue, and a job's mark.
+///
+/// A listing must look for these keys too, or it would miss those objects.
 const REVEALING_PREFIXES: [&str; 2] = ["redisson_lock_queue:", "lockkeeper_mark:"];
 
-/// The start of the clock key wherever one script may use keys of different slots. The keeper's prefix follows.
+/// The start of the clock key, from which the fencing tokens come. The keeper's prefix follows.
 ///
-/// Elsewhere, the connection replaces the hash tag by one in the slot of the name.
+/// If the server requires all keys of a script to be in one slot, as a cluster does, the connection replaces the hash
+/// tag `aaaa` with one that has the slot of the lock's name.
 pub(crate) const CLOCK_KEY: &str = "lockkeeper_clock:{aaaa}:";
 
-/// The keys that each step of a mutex needs. They are formatted once for each target.
+/// The keys that the steps of a mutex need most often. They are formatted once, and cached in the target.
 struct ObjectKeys {
     channel: String,
     clock: String,
-    /// Only some objects have it.
+    /// The key of the grant record. Only some objects need it, so it is formatted on first use.
     grant: OnceLock<String>,
     peer_token: String,
     queue: String,
@@ -60,7 +69,9 @@ impl Target {
         self.derived(|| ObjectKeys::new(self.spec, &self.name))
     }
 
-    /// A copy whose steps publish on a channel without subscribers.
+    /// Returns a copy of the target whose steps publish on a channel without subscribers.
+    ///
+    /// A quorum uses it to clean up after a failed attempt without waking any waiter.
     pub(crate) fn without_signal(&self) -> Self {
         let quiet = Self::new(self.spec, self.name.clone());
         quiet.derived(|| ObjectKeys {
@@ -80,7 +91,7 @@ impl Target {
         &self.keys().channel
     }
 
-    /// The clock key, from which the tokens of all names with this prefix come.
+    /// The clock key, from which the fencing tokens of all names with this prefix come (see `store/token.rs`).
     pub(in crate::backend) fn clock_key(&self) -> &str {
         &self.keys().clock
     }
@@ -90,29 +101,32 @@ impl Target {
         self.keys().grant.get_or_init(|| self.name.prefixed("lockkeeper_token"))
     }
 
-    /// The key of the holder's grant record, if the lock's own key has no room for it.
+    /// The separate key of the holder's grant record, or `None` if the record is a field of the lock's hash.
     ///
-    /// A plain mutex is a string, and Redisson counts the fields of a read-write lock.
+    /// A plain mutex is a string, so it has no fields. The hash of a read-write lock cannot have an extra field,
+    /// because Redisson counts its fields.
     pub(in crate::backend) fn grant_key(&self) -> Option<&str> {
         (self.spec.layout == Layout::Plain || self.spec.kind == ObjectKind::RwLock).then(|| self.token_key())
     }
 
-    /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.
+    /// The key in which Redisson keeps its fencing token. Of Lockkeeper's objects, only the fenced mutex creates it.
+    ///
+    /// If the key exists, each new token must exceed its value, and is then written to it.
     pub(crate) fn peer_token_key(&self) -> &str {
         &self.keys().peer_token
     }
 
-    /// The queue of a mutex. It is also the prefix of the process channels.
+    /// The queue of the processes that wait for a mutex. This key is also the prefix of their channels.
     pub(crate) fn queue_key(&self) -> &str {
         &self.keys().queue
     }
 
-    /// The record of when a mutex yields to outside waiters.
+    /// The yield record, which says for which waiters a free object is kept (see `turns/record.rs`).
     pub(in crate::backend) fn yield_key(&self) -> &str {
         &self.keys().yielding
     }
 
-    /// The stored result for an idempotency key.
+    /// The key under which an operation stores its result, so that a retry finds it.
     pub(in crate::backend) fn result_key(&self, idempotency_key: &Owner) -> String {
         format!(
             "{}:{}",
@@ -126,7 +140,7 @@ impl Target {
         self.name.suffixed("timeout")
     }
 
-    /// The kind record, which says whether the counter belongs to a latch or to which semaphore.
+    /// The kind record, which says whether a counter is a latch, a semaphore or a counting semaphore.
     pub(in crate::backend) fn kind_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_number")
     }
@@ -136,7 +150,7 @@ impl Target {
         self.name.prefixed("lockkeeper_mark")
     }
 
-    /// How a latch last ended, and when.
+    /// The end record of a latch, which says when the latch last ended, and whether it was opened or removed.
     pub(in crate::backend) fn latch_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_latch")
     }
@@ -175,7 +189,9 @@ impl Target {
         self.name.prefixed("redisson_lock_timeout")
     }
 
-    /// The key of an owner's first read hold. Our owners never have a second.
+    /// The key whose TTL is the lease of an owner's read hold.
+    ///
+    /// Redisson numbers the re-entrant holds of one owner. An owner id of Lockkeeper only ever has the hold number 1.
     pub(in crate::backend) fn hold_key(&self, owner: &Owner) -> String {
         self.name.suffixed(&format!("{}:rwlock_timeout:1", owner.as_str()))
     }
@@ -185,7 +201,8 @@ impl Target {
         self.name.suffixed("")
     }
 
-    /// The write intents of a read-write lock, scored by expiry in milliseconds of server time.
+    /// The waiting writers of a read-write lock, each scored by the expiry of its intent in milliseconds of server
+    /// time.
     pub(in crate::backend) fn writers_key(&self) -> String {
         self.name.prefixed("lockkeeper_writer")
     }
@@ -195,7 +212,9 @@ impl Target {
         self.name.prefixed("lockkeeper_reader")
     }
 
-    /// All keys that any object may have under this name, or their starts. The clock key and channels are left out.
+    /// All keys that any kind of object may have under this name. The doctor derives its ACL rules from them.
+    ///
+    /// For keys that end with an id, the list has only the part before the id. The clock key and channels are left out.
     pub(crate) fn possible_keys(&self) -> Vec<String> {
         let kept = [
             self.key(),
@@ -221,12 +240,14 @@ impl Target {
     }
 }
 
-/// The name of the object that `key` reveals. `None` for a helper key, whose object is found by its main key.
+/// The name of the object that a scanned key stands for.
+///
+/// Returns `None` for most helper keys, because the scan finds their object by its main key.
 pub(crate) fn name_of(key: &str) -> Option<&str> {
     name_revealed_by(key).or_else(|| check_unreserved(key).is_ok().then_some(key))
 }
 
-/// The name in a helper key that can exist without its main key. `None` for any other key.
+/// Extracts the object's name from a helper key that can exist without its main key. `None` for any other key.
 pub(crate) fn name_revealed_by(key: &str) -> Option<&str> {
     let name = REVEALING_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?;
     let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
@@ -241,7 +262,7 @@ mod tests {
     use crate::base::name::Prefix;
     use crate::engine::MUTEX;
 
-    /// A lock under such a name would break the other object, or be broken by it.
+    /// A lock that was named like a helper key of another object would corrupt that object, or be corrupted by it.
     #[test]
     fn no_helper_key_is_accepted_as_a_name() {
         let (prefix, owner) = (Prefix::default(), Owner::from_text("6f0a:1"));

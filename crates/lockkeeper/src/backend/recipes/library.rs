@@ -1,10 +1,15 @@
-//! Pairs a Lua file with the Rust constants that it uses, which the embedded steps use too.
+//! Lua libraries: files of functions that several scripts share.
+//!
+//! The scripts and the embedded steps must use the same constants, so each constant is defined once, in Rust. Lua code
+//! refers to it by the placeholder `${NAME}`. A library lists these constants, and `script/mod.rs` fills in their
+//! values when it assembles a script.
 
 use std::fmt::Display;
 
-/// Lua functions that several scripts share, and the constants that they and those scripts use.
+/// A file of shared Lua functions, with the constants that these functions and their callers use.
 pub(crate) struct LuaLibrary {
     pub(crate) source: &'static str,
+    /// Each placeholder, such as `${QUEUE_TTL}`, with its value.
     pub(crate) constants: &'static [(&'static str, &'static (dyn Display + Sync))],
 }
 

@@ -1,23 +1,31 @@
-//! The pub/sub messages of the objects, and the entries of the queue from which a remote hand-off is made.
+//! The formats of the pub/sub messages, and of the entries in a mutex's queue on the server.
+//!
+//! Most messages are a number, as in Redisson, and only wake the waiters. A remote hand-off has two messages of its
+//! own: `granted ...` gives the lock to a waiter, and `retry-after ...` sets the time of a waiter's next request.
+//!
+//! The Redis engine parses each message that it receives. The embedded engine delivers a [`Message`] directly.
 
 use std::time::Duration;
 
 use crate::base::owner::Owner;
 use crate::engine::{Channel, Notice, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, SignalTable};
 
-/// How far the token in a message may be ahead of the server's time.
+/// How far the token in a hand-off message may be ahead of the server's time.
 ///
-/// Tokens follow that time, but each reserved block can move them slightly ahead. Beyond this limit, the client asks
-/// the server to confirm the grant.
+/// Tokens follow the server's time in microseconds, but each reserved block can move them slightly ahead. If a token
+/// leads by more than this, the client does not trust the message, and confirms the grant with a request.
 const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 
 /// A published message.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
+    /// An ordinary signal. The meaning of the number depends on the object.
     Number(i64),
-    /// The lock is left free for outside subscribers. Redisson parses this message as the number 0.
+    /// A yield has begun: the lock is left free for clients outside its queue. Redisson reads this as the number 0.
     OutsideTurn,
+    /// A payload in no known format.
     Unknown,
+    /// A message to one process in the queue of a mutex or fair mutex.
     Handoff(Notice),
 }
 
@@ -36,7 +44,8 @@ impl Message {
 
     /// Delivers the message to this process's subscribers of a channel.
     pub(crate) fn deliver(self, table: &SignalTable, name: &str) {
-        // The table must be unlocked here. Waking may drop a task of a stopped runtime, which then unsubscribes.
+        // The table's lock must not be held during the delivery. Waking a task of a stopped runtime may drop that task.
+        // The task then unsubscribes, which needs the same lock.
         if let Some(channel) = table.get(name) {
             self.deliver_to(&channel);
         }
@@ -60,7 +69,7 @@ impl From<i64> for Message {
 }
 
 impl QueueEntry {
-    /// Parses a stored entry.
+    /// Parses a stored entry, which has the form `<ttl> <tokens> <owner id>`.
     pub(in crate::backend) fn read(entry: &str) -> Option<(Owner, Self)> {
         let mut words = entry.splitn(3, ' ');
         let queue_entry = Self {
@@ -87,16 +96,23 @@ pub(crate) fn remote_grant(first_token: u64, block: u32, ends: u64, life: Durati
     }
 }
 
-/// How long a grant lasts from the server time `refused_at`, if it is plausible and was made soon after that.
-fn outlasts(grant: &RemoteGrant, refused_at: u64) -> Option<Duration> {
+/// Computes how long a handed-off lock lasts, counted from the waiter's last busy reply.
+///
+/// `busy_at` is the server time of that reply in microseconds. Returns `None` if the waiter must not rely on the
+/// message, and has to confirm the grant with a request.
+fn outlasts(grant: &RemoteGrant, busy_at: u64) -> Option<Duration> {
     let expires_at = grant.ends.checked_mul(1_000)?;
     let granted_at = expires_at.saturating_sub(u64::try_from(grant.life.as_micros()).ok()?);
     // Any client can publish on the channel, so reject values that the server would not send.
     let is_plausible = grant.first_token.checked_sub(granted_at)? <= MAX_TOKEN_LEAD_MICROS;
-    // The server refused this owner id after the hand-off, which is dated in milliseconds. Or it did so more than
-    // one and a half polls before, and the possible drift since then would use up the first renewal's allowance.
-    let is_stale = granted_at > refused_at + QUEUE_POLL_INTERVAL * 1_500 || granted_at + 1_000 <= refused_at;
-    let left = Duration::from_micros(expires_at.checked_sub(refused_at)?);
+    // The message is stale in two cases:
+    //
+    // - The hand-off came more than one and a half poll intervals after the busy reply. The clocks may have drifted so
+    //   far since then that too little time would be left for the first renewal.
+    // - The busy reply came after the hand-off, so that grant has already ended. The hand-off is dated in whole
+    //   milliseconds, hence the 1,000 microseconds.
+    let is_stale = granted_at > busy_at + QUEUE_POLL_INTERVAL * 1_500 || granted_at + 1_000 <= busy_at;
+    let left = Duration::from_micros(expires_at.checked_sub(busy_at)?);
     (is_plausible && !is_stale).then_some(left)
 }
 

@@ -1,6 +1,17 @@
-//! How each object is stored on Redis. Its folder has the scripts, their calls, and the embedded steps that do the same.
+//! The recipes, which define how each object is stored on Redis and what its steps do.
+//!
+//! Each object has a folder that implements it twice:
+//!
+//! - The `.lua` files are the scripts that run on Redis. `redis.rs` implements the trait `Calls`, which turns a step
+//!   into a call of such a script.
+//! - `embedded.rs` implements the trait `Steps`, which performs the same step on an in-memory model of Redis (`store`).
+//!   The embedded engine runs these *embedded steps*.
 //!
 //! The embedded steps are the specification. The differential test checks that the scripts give the same replies.
+//!
+//! The other modules are shared by the objects. `keys` names the keys and channels, `stored` has the formats of the
+//! values, and `message` those of the pub/sub messages. `script` assembles the Lua scripts. `turns` keeps slow waiters
+//! from starving.
 
 pub(crate) mod barrier;
 #[cfg(feature = "redis")]
@@ -29,7 +40,7 @@ pub(crate) mod store;
 pub(crate) mod stored;
 mod turns;
 
-// A build without Redis has no calls, so the table asks nothing more of an object.
+// A build without Redis has no trait `Calls`. `Sync` stands in for it, so that the table below compiles unchanged.
 #[cfg(not(feature = "redis"))]
 use std::marker::Sync as Calls;
 
@@ -51,7 +62,7 @@ pub(crate) use semaphore::leased_permits;
 /// An object: its spec, its steps on the embedded engine, and its script calls on Redis.
 type ObjectRow = (&'static ObjectSpec, &'static dyn Steps, &'static dyn Calls);
 
-/// All objects. Each step searches this table, so the mutex comes first.
+/// The table of all objects. Each step searches it from the start, so the mutex, the most common object, comes first.
 static OBJECTS: &[ObjectRow] = &[
     row(&MUTEX, &mutex::MutexSteps),
     (&PLAIN_MUTEX, &mutex::MutexSteps, &plain_mutex::PlainMutexSteps),
@@ -67,6 +78,7 @@ static OBJECTS: &[ObjectRow] = &[
     row(&JOB, &job::JobSteps),
 ];
 
+/// The row of an object for which one type implements both the embedded steps and the script calls.
 const fn row<T: Steps + Calls>(spec: &'static ObjectSpec, object: &'static T) -> ObjectRow {
     (spec, object, object)
 }

@@ -1,5 +1,7 @@
--- Tells the counters of semaphores and latches apart, as number.rs does. In their scripts KEYS[1] is the counter,
--- KEYS[2] the leased permits and KEYS[3] the kind record.
+-- Reads the counter of a semaphore or latch, and checks which kind of object it belongs to. number.rs explains why.
+--
+-- In every script that uses these functions, KEYS[1] is the counter, KEYS[2] the leased permits and KEYS[3] the kind
+-- record.
 
 -- Returns the kind of object in a kind record, if the record exists.
 local function kind_on_record(key)
@@ -7,8 +9,8 @@ local function kind_on_record(key)
   return #name <= ${MAX_KIND_LEN} and string.find(name, '^%l[%l ]*$') and name or nil
 end
 
--- Returns the counter of an object of the kind `name`, or nil if there is none. If the keys hold something else, the
--- second result is its kind. Only an object that `leases_permits` may have KEYS[2].
+-- Returns the counter of an object of the kind `name`, or nil if there is none. If the keys hold another kind of
+-- object, the second result is that kind. KEYS[2] may exist only if `leases_permits` is true.
 local function read_counter(name, leases_permits)
   local kind = kind_of(KEYS[1])
   if kind ~= 'none' and kind ~= 'string' then

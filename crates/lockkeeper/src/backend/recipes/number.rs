@@ -1,7 +1,14 @@
-//! Tells the counters of the two semaphores and of the latch apart.
+//! Reads the counter of a semaphore or latch, and checks which kind of object it belongs to.
 //!
-//! All three are a plain number under the name. Leased permits beside it identify a semaphore. Otherwise our *kind
-//! record* says which object created it. A counter that Redisson created has no record, and all three accept it.
+//! The semaphore, the counting semaphore and the latch all store a plain number under their name, as Redisson does. The
+//! number alone does not show its kind, so a latch could count down the permits of a semaphore by mistake. Two other
+//! keys prevent that:
+//!
+//! - If there are leased permits, the counter belongs to a semaphore.
+//! - Otherwise the *kind record* decides. It is a key in which Lockkeeper writes the kind of the object.
+//!
+//! A counter that Redisson has created has no kind record, so all three objects accept it. `number.lua` applies the
+//! same rules on Redis.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, wrong_kind};

@@ -4,11 +4,11 @@
 -- KEYS[n+1..2n]   their grant records, only for write locks
 --
 -- ARGV[1]         use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]         response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[3]         lease in milliseconds: the new TTL; a longer one is kept
+-- ARGV[2]         the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[3]         lease in milliseconds: the new TTL, unless more time is left
 -- ARGV[4]         the longest lease ever requested for these holds: a longer TTL is cut to it
--- ARGV[5]         the `mode` field of these locks, empty for a mutex. A lock with another mode is lost, because
---                 Redisson's readers and writers can enter the hash of a mutex
+-- ARGV[5]         the expected `mode` field of these locks, or empty for a mutex. A lock with another mode counts as
+--                 lost, because Redisson's read-write lock can add its holders to the hash of a mutex
 -- ARGV[6..n+5]    the owner ids
 --
 -- Reply           {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..

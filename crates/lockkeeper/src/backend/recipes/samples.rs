@@ -1,4 +1,7 @@
-//! Sample steps of each object, for tests that cover all objects.
+//! Sample steps for each kind of object.
+//!
+//! Tests that must cover every object and every script take their steps from here, such as the differential test and
+//! the checks of the scripts' headers and permissions. A new operation must be added to [`operations`].
 
 use std::sync::Arc;
 
@@ -19,7 +22,7 @@ const LEASE: u64 = 5_000;
 
 pub(crate) const WINDOW: Window = Window {
     use_by: 1_700_000_000_000_000,
-    limit: 2_000_000,
+    timeout: 2_000_000,
 };
 
 /// The target with this name.
@@ -156,7 +159,10 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
     Some(call.expect("a sample is offered"))
 }
 
-/// The script calls that may come before or after [`call_of`]: the small scripts, and the one after a native release.
+/// The script calls that the engine may send in addition to [`call_of`].
+///
+/// These are the cheap scripts for an uncontended mutex, and the script that serves the waiters after a release by
+/// `HDEL`.
 pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
     Vec::from_iter(match step {
         Step::Acquire(step) => calls_of(step.target.spec).acquire_uncontended(step, WINDOW),
@@ -166,7 +172,7 @@ pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
     })
 }
 
-/// All keys that the scripts of an object are sent.
+/// All keys that are passed to the scripts of an object.
 pub(crate) fn keys(target: &Arc<Target>) -> Vec<String> {
     let steps = steps(target, &owner(target.spec));
     let calls: Vec<_> = steps.iter().filter_map(call_of).collect();

@@ -1,11 +1,17 @@
 //! The trait for an object's steps on the embedded engine, and the steps that several objects share.
+//!
+//! Each object implements [`Steps`] in the `embedded.rs` of its folder. A step reads and writes a [`Store`], the
+//! in-memory model of Redis, and must have the same effect as the object's Lua script has on a real server.
 
 use crate::backend::recipes::store::{Store, Value, token, wrong_kind};
 use crate::engine::{
     Acquire, Acquired, Layout, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target,
 };
 
-/// The embedded steps of one kind of object. Steps that the object lacks are refused.
+/// The embedded steps of one kind of object.
+///
+/// An object overrides the methods for the steps that it has. By default, `renew` renews a lock, and the other steps
+/// fail with an error.
 pub(crate) trait Steps: Sync {
     fn acquire(&self, _: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         Err(StepError::not_offered(&step.target))
@@ -28,7 +34,7 @@ pub(crate) trait Steps: Sync {
     }
 }
 
-/// The holder of a lock, as one owner sees it.
+/// Who holds a lock, from the view of the owner id that asks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeldBy {
     Nobody,
@@ -36,7 +42,7 @@ pub(crate) enum HeldBy {
     Other,
 }
 
-/// Reads the holder. Fails if the key is not a lock of the target's layout and mode.
+/// Finds out whether `owner` holds the lock. Fails if the key is not a lock of the target's layout and mode.
 pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
     let mode = Some(target.spec.mode()).filter(|mode| !mode.is_empty());
     let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
@@ -50,7 +56,9 @@ pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Re
     Ok(if is_caller { HeldBy::Caller } else { HeldBy::Other })
 }
 
-/// Renews a lock that expires with its key: a mutex, a write hold or a leadership. It never acquires a lost one again.
+/// Renews a lock whose lease is the TTL of its main key: a mutex, a write hold or a leadership.
+///
+/// A lock that was lost is reported as gone, and is never acquired again.
 pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) -> Renewed {
     if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
         return Renewed::Gone;

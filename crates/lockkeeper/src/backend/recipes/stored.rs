@@ -1,4 +1,7 @@
-//! The values that the objects store, and the rules that recognise them.
+//! The formats of the values that the objects store on Redis, and the functions that parse and recognise them.
+//!
+//! Any client can write anything under a lock's name, so no stored value is trusted before it is checked. The Redis
+//! engine and the embedded engine share these checks. `docs/protocol.md` describes the formats in full.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,16 +18,16 @@ pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
 pub(crate) const TOKENS_EXHAUSTED: &str = "no fencing token is left below 2^53, or a key lockkeeper_clock:* or redisson_lock_token:* has other data; \
      removing that key lets tokens fall back to the clock, so first stop all holders, and then reset your fences";
 
-/// A longer `mode` field cannot be ours, and is not read.
+/// The longest `mode` field that a script reads. A longer one cannot belong to an object.
 pub(crate) const MAX_MODE_LEN: usize = 16;
 
-/// A longer kind record cannot be ours.
+/// The longest valid kind record. That record says which kind of object a counter belongs to (see `number.rs`).
 pub(crate) const MAX_KIND_LEN: usize = 32;
 
 /// The expiry that Redisson writes for a permit without a lease.
 pub(crate) const NEVER: i64 = 922_337_203_685_477;
 
-/// Follows the owner id in the name of the field that has its grant record.
+/// The suffix that turns an owner id into the name of the hash field with its grant record.
 pub(crate) const GRANT_SUFFIX: &str = ":token";
 
 /// The field of a lock's hash that has the grant record of this owner.
@@ -32,12 +35,17 @@ pub(crate) fn grant_field(owner: &str) -> String {
     [owner, GRANT_SUFFIX].concat()
 }
 
-/// The tokens of a hold and its start, stored as "first size since" for as long as the hold lasts.
+/// The record of a hold's fencing tokens and of its start. It is stored as "first size since" while the hold lasts.
 ///
-/// The text is never a number, because Redisson's read-write lock would loop up to that if it entered the hash.
+/// With this record, a retried acquire gets the same tokens again, and an inspection can report the age of the hold.
+///
+/// The text must never be a single number. Redisson's read-write lock takes each number in the hash for a hold count,
+/// and would loop that many times if it was used on the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GrantRecord {
+    /// The first token of the block that was reserved for the hold.
     pub(crate) first: u64,
+    /// The number of tokens in that block.
     pub(crate) size: u32,
     /// The server time of the grant in microseconds.
     pub(crate) since: u64,
@@ -69,8 +77,9 @@ pub(crate) fn parse_token(text: &str) -> Option<u64> {
     text.parse().ok().filter(is_valid)
 }
 
-/// Whether a hash without expiry is application data. A mutex has one owner id with a hold count, and at most its grant
-/// record besides.
+/// Whether a hash without expiry is application data rather than a mutex.
+///
+/// The hash of a mutex has one owner id with a hold count, and at most that owner's grant record besides.
 pub(crate) fn is_data(fields: &BTreeMap<String, String>) -> bool {
     // The owner id sorts before the field of its record.
     let is_lock = |(owner, holds): (&String, &String)| {
@@ -131,10 +140,13 @@ impl ObjectSpec {
     }
 }
 
-/// Parses the kind that a step reported for a wrong key.
+/// Converts the description of an unexpected key, as a step reports it, to the kind of object that the key holds.
 ///
-/// `found` is a Redis type with the mode of a hash, the name in a kind record, or `permits` for a counter with leased
-/// permits.
+/// `found` has one of these forms:
+///
+/// - a Redis type, followed by the `mode` field for a hash, such as `list` or `hash election`;
+/// - the content of a kind record, such as `latch`;
+/// - `permits`, for a counter that has leased permits.
 pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
     let mode = found.strip_prefix("hash ").filter(|mode| !mode.is_empty());
     let spec = all_specs().find(|spec| {
@@ -150,25 +162,26 @@ pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
     }
 }
 
-/// The raw contents of a name's key and helper keys, for any kind of object.
+/// The contents of a name's main key and helper keys, as an inspection reads them for any kind of object.
 #[derive(Debug, Default)]
 pub(crate) struct StoredKeys {
     pub(crate) content: KeyContent,
-    /// The key's time to live in milliseconds.
+    /// The TTL of the main key in milliseconds.
     pub(crate) time_left: Option<u64>,
-    /// The grant record that has a key of its own.
+    /// The grant record, if it is stored in a separate key and not in the lock's hash.
     pub(crate) grant: Option<GrantRecord>,
-    /// Redisson's token.
+    /// The fencing token in Redisson's token key.
     pub(crate) peer_token: Option<u64>,
-    /// When the keys were read, in microseconds.
+    /// The server time at which the keys were read, in microseconds.
     pub(crate) server_time: u64,
-    /// The kind that Lockkeeper recorded for an integer key.
+    /// The content of the kind record, which says what kind of object a counter belongs to.
     pub(crate) number_kind: Option<String>,
     pub(crate) permits: Option<LeasedPermits>,
     /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
     pub(crate) read_holds: HashMap<String, Option<u64>>,
     /// The processes in the queue of a mutex.
     pub(crate) queue: Vec<Holder>,
+    /// The waiters of a fair mutex.
     pub(crate) fair_queue: Vec<Holder>,
     /// The writers that wait for a read-write lock.
     pub(crate) writers: Vec<Holder>,
@@ -182,12 +195,12 @@ pub(crate) struct StoredKeys {
 #[derive(Debug, Default)]
 pub(crate) struct LeasedPermits {
     pub(crate) held: i64,
-    /// Expired permits. They are available, although the stored counter does not include them yet.
+    /// The number of expired permits. They are available, although the stored counter does not include them yet.
     pub(crate) ended: i64,
     pub(crate) holders: Vec<Holder>,
 }
 
-/// The value of a name's key.
+/// The value of a name's main key.
 #[derive(Debug, Default)]
 pub(crate) enum KeyContent {
     #[default]

@@ -1,8 +1,12 @@
-//! Grants, renewals and the marks of jobs, which are valid only once replicas have confirmed them.
+//! The connections for writes that replicas must confirm.
 //!
-//! `WAIT` reports how many replicas have all earlier writes *of the same connection*, and blocks that connection
-//! meanwhile. So each such write gets a connection of its own, and other traffic continues. The required number of
-//! replicas is configured, because a failover may promote a replica that is not connected at the moment.
+//! With `replicas=` in the URL, a grant, a renewal or a job's mark is valid only once that many replicas have it. The
+//! client therefore sends `WAIT` after the script. `WAIT` reports how many replicas have all earlier writes *of the
+//! same connection*, and blocks that connection meanwhile. On a shared connection it would delay all other requests, so
+//! each such step gets a connection of its own from this pool.
+//!
+//! The user configures the number of replicas. Counting the connected ones would not be safe, because a failover may
+//! promote a replica that is not connected at the moment.
 
 use std::sync::Arc;
 
@@ -19,7 +23,9 @@ use crate::engine::{Cause, Step, StepError};
 /// How many acquire requests may wait for replicas at the same time. Further ones are queued.
 const MAX_ACQUIRES: usize = 16;
 
-/// The same for batches of renewals. The limit is separate so that acquire requests never delay a renewal.
+/// How many batches of renewals may wait for replicas at the same time.
+///
+/// Renewals have their own limit, so that acquires never delay them.
 const MAX_RENEWALS: usize = 4;
 
 /// The connections on which writes wait for replicas.
@@ -39,7 +45,7 @@ impl ConfirmingPool {
         })
     }
 
-    /// Returns the concurrency limit for a step, or `None` if the step needs no confirmation.
+    /// Returns the semaphore that limits how many such steps run at once. `None` if the step needs no confirmation.
     pub(super) const fn slots_for(&self, step: &Step) -> Option<&Semaphore> {
         match step {
             Step::Acquire(_) => Some(&self.acquires),
@@ -49,7 +55,7 @@ impl ConfirmingPool {
         }
     }
 
-    /// Waits for one of `slots`, then takes an idle connection or opens one.
+    /// Waits for a permit of `slots`, and then takes an idle connection or opens one.
     pub(super) async fn checkout<'a>(
         &'a self,
         slots: &'a Semaphore,
@@ -70,7 +76,9 @@ impl ConfirmingPool {
         timeout_at(until, checkout).await.map_err(timed_out)?
     }
 
-    /// Opens a connection beside a silent one. Closes the idle connections, since they may be dead too.
+    /// Opens a new connection for a step whose first connection is silent. It needs no further permit.
+    ///
+    /// The idle connections are closed, because they may be dead too.
     pub(super) async fn checkout_new(&self) -> Result<PoolCheckout<'_>, StepError> {
         self.pool.clear();
         Ok(self.wrap(self.pool.open().await?, None))
@@ -85,7 +93,9 @@ impl ConfirmingPool {
     }
 }
 
-/// A pooled connection in use. Dropping it closes the connection, which an unanswered `WAIT` may still block.
+/// A connection of the pool that is in use.
+///
+/// Dropping this value closes the connection instead of returning it, because an unanswered `WAIT` may still block it.
 pub(super) struct PoolCheckout<'a> {
     pub(super) connection: Connection,
     pool: &'a Pool,

@@ -1,4 +1,8 @@
-//! Remembers for a moment where the cheap requests for an uncontended mutex would be wasted.
+//! Remembers for a moment which mutexes are contended.
+//!
+//! The engine first tries cheap requests that work only on an uncontended mutex (`uncontended.rs`). On a contended one,
+//! the general script has to follow, and the cheap request was a wasted round trip. So after any sign of contention,
+//! the steps for that name go straight to the general scripts for a second.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -6,17 +10,19 @@ use std::time::Duration;
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 
-/// How long a sign of contention counts. A busy name wastes at most one request in this time.
+/// How long a name counts as contended after a sign of contention. It wastes at most one cheap request in this time.
 const CONTENTION_TTL: Duration = Duration::from_secs(1);
 
-/// Names share this many entries by their hash. A collision only makes a name take the general scripts.
+/// The size of the table. Names are hashed into it, and a collision only sends a name to the general scripts.
 const ENTRIES: u64 = 1_024;
 
-/// Until when the steps on one server go straight to the general scripts.
+/// For one server, the times until which steps skip the cheap requests.
 pub(super) struct Contention {
+    /// For each hash of a name, until when that name counts as contended.
     of_names: Vec<AtomicMoment>,
-    /// The latest of `of_names`, which saves the hash while no name is contended.
+    /// The latest time in `of_names`. While no name is contended, it saves computing the hash.
     of_any_name: AtomicMoment,
+    /// Until when all acquires skip the cheap script, whatever their name.
     of_all_acquires: AtomicMoment,
 }
 
@@ -40,15 +46,19 @@ impl Contention {
         self.of(name).raise(now.plus(CONTENTION_TTL));
     }
 
-    /// Records that the small script declines every name, as it does while the mark is ahead of the server's clock.
+    /// Records that the cheap acquire script has declined for a reason that concerns all names.
+    ///
+    /// For example, it declines every request while the latest fencing token is ahead of the server's clock.
     pub(super) fn note_for_all_acquires(&self, now: Moment) {
         self.of_all_acquires.raise(now.plus(CONTENTION_TTL));
     }
 
+    /// Whether an acquire of this name should skip the cheap script.
     pub(super) fn affects_acquire(&self, name: &Name, now: Moment) -> bool {
         now < self.of_all_acquires.get() || self.affects_release(name, now)
     }
 
+    /// Whether a release of this name should skip the cheap request.
     pub(super) fn affects_release(&self, name: &Name, now: Moment) -> bool {
         now < self.of_any_name.get() && now < self.of(name).get()
     }

@@ -1,4 +1,8 @@
-//! One host and port of a server, and the driver's connection to it.
+//! The address of a server, and the opening of a raw connection to it.
+//!
+//! *The driver* is the `redis` crate. For TCP, Lockkeeper opens the stream itself, including TLS, and passes it to the
+//! driver, which logs in and speaks the protocol. `connection/handshake.rs` builds a full connection on top of that,
+//! and the Sentinel client uses the raw connection directly.
 
 use std::sync::Arc;
 
@@ -14,10 +18,10 @@ use super::refusal::not_connected;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::StepError;
 
-/// The address of a server. A failover retires the endpoint of the old master.
+/// The address of a server. Behind sentinels, a failover *retires* the endpoint of the old master.
 pub(super) struct Endpoint {
     pub(super) config: RedisConfig,
-    /// Set once another server has become the master. All requests that wait for a reply from this one then fail.
+    /// Set once another server has become the master. All requests that still wait for this endpoint then fail.
     pub(super) retired: SetOnce<()>,
 }
 
@@ -34,7 +38,8 @@ pub(super) type PushHandler = Box<dyn Fn(PushInfo) + Send + Sync>;
 /// A connection of the driver. Dropping it closes the socket, even if requests are unanswered or unsent.
 pub(super) struct DriverConnection {
     pub(super) multiplexed: MultiplexedConnection,
-    /// `None` if the driver has opened the stream, and ends its task by itself.
+    /// The task that drives the connection. `None` if the driver has opened the stream, and so manages that task
+    /// itself.
     task: Option<AbortHandle>,
 }
 
@@ -44,9 +49,10 @@ impl Drop for DriverConnection {
     }
 }
 
-/// Opens a connection of the driver on the current runtime, without a time limit.
+/// Connects to `target` on the current runtime. The caller enforces the timeout.
 ///
-/// Error messages name `deployment` and omit its credentials. The future is boxed so that it is compiled only once.
+/// Error messages name `deployment`, and leave out its credentials. The future is boxed so that it is compiled only
+/// once.
 pub(super) fn connect<'a>(
     target: &'a RedisConfig,
     deployment: &'a RedisConfig,
@@ -55,7 +61,8 @@ pub(super) fn connect<'a>(
     let settings = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(None)
-        // The requests of many tasks share one write. The defaults, 50 requests and 8 KiB, would split it.
+        // The requests of many tasks should go out in one write. The default limits, 50 requests and 8 KiB, would split
+        // it.
         .set_pipeline_buffer_size(1_024)
         .set_write_backpressure_boundary(64 * 1_024)
         .set_push_sender(move |push: PushInfo| {
@@ -80,7 +87,7 @@ pub(super) fn connect<'a>(
     })
 }
 
-/// Opens a stream, on which the driver logs in and waits for the server's reply.
+/// Opens a stream to one address, and lets the driver log in on it.
 async fn open(
     target: &RedisConfig,
     address: &HostAddress,
@@ -93,7 +100,10 @@ async fn open(
     Ok(DriverConnection { multiplexed, task })
 }
 
-/// Connects to a Unix socket, or with the certificates in a user's `redis::Client`, which only the driver can read.
+/// Lets the driver open the stream.
+///
+/// That is needed for a Unix socket, and for the certificates in a user's `redis::Client`, which only the driver can
+/// read.
 async fn open_by_driver(target: &RedisConfig, settings: &AsyncConnectionConfig) -> RedisResult<DriverConnection> {
     let client = Client::open(target.info.clone().set_redis_settings(target.driver_settings()))?;
     let multiplexed = client.get_multiplexed_async_connection_with_config(settings).await?;

@@ -1,14 +1,15 @@
-//! Hedged requests: a step is repeated on another connection if its first connection stays silent.
+//! Performs one step within its timeout, and sends it again on a new connection if the first one stays silent.
 //!
-//! A firewall can drop a connection without a reset, and the client cannot distinguish that from a slow server. So it
-//! does not give up on the first request:
+//! A firewall can drop a connection without a reset, and the client cannot distinguish that from a slow server. If it
+//! gave up on the first request, it would never get a reply from a slow server. If it only waited, it would lose the
+//! whole timeout on a dead connection. So it does both, which is called *hedging*:
 //!
-//! 1. The client sends the step, and waits for as long as any replies arrive on that connection.
-//! 2. Once the connection has been silent for the *hedge delay*, the client also repeats the step on a new one. It does
-//!    so again after each quarter of the time limit.
+//! 1. The client sends the step. As long as any replies arrive on that connection, it only waits.
+//! 2. Once the connection has been silent for the *hedge delay*, the client also sends the step on a new connection. It
+//!    tries a further one after each quarter of the timeout.
 //! 3. The first reply to any of these requests is the result.
 //!
-//! A repeat is harmless, because each request carries an owner id or an idempotency key.
+//! It is harmless if several of the requests run, because each carries an owner id or an idempotency key.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -31,7 +32,7 @@ use crate::engine::{Action, Answer, BarrierAction, Cause, ForceRelease, Inspect,
 
 type HedgeResult = Result<Answer, StepError>;
 
-/// Performs one step within `limit`.
+/// Performs one step within `timeout`.
 pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     confirming: Option<&ConfirmingPool>,
@@ -62,17 +63,21 @@ pub(super) async fn perform(
     hedge.race(first, before, sent).boxed().await
 }
 
-/// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
+/// The hedge delay of a step: how long its first connection may be silent before a second one is tried.
+///
+/// The second request must still fit into the timeout, and an acquire also into its lease. Steps that must not run
+/// twice get the whole timeout, so they are never hedged.
 fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
     let useful = match step {
         Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
         // A second request could release a lock that another owner acquired in between.
         Step::ForceRelease(_) => return timeout,
-        // A second request would report that another participant broke the round.
+        // A second request would find the round broken by the first, and report that another participant broke it.
         Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return timeout,
         _ => timeout,
     };
-    // A confirmed reply waits for the replicas, and nothing else uses its connection meanwhile.
+    // A step that replicas must confirm has its connection to itself, and waits for them. So a longer silence is
+    // normal.
     if is_confirmed {
         useful * 2 / 3
     } else {
@@ -87,14 +92,18 @@ type ReplyCount = (u64, u64);
 struct HedgedStep<'a> {
     step: &'a Step,
     reconnecting: &'a Arc<ReconnectingConnection>,
-    /// Set if replicas must confirm the step.
+    /// Set if replicas must confirm the step: the pool of such connections, and the semaphore that limits their use.
     confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
+    /// The hedge delay.
     delay: Duration,
     until: Instant,
 }
 
 impl<'a> HedgedStep<'a> {
-    /// Sends the step once. A connection whose request is never answered gets probed or closed when it is dropped.
+    /// Sends the step once.
+    ///
+    /// If the request gets no reply, dropping `connection` cleans up: a shared connection is pinged, and a pooled one
+    /// is closed.
     async fn request(&self, connection: StepConnection<'a>) -> HedgeResult {
         let result = send(&connection, self.step, self.until).await;
         if let StepConnection::Pooled(checkout) = connection
@@ -105,7 +114,7 @@ impl<'a> HedgedStep<'a> {
         result
     }
 
-    /// Races the first request against repeats.
+    /// Keeps waiting for the `first` request, and sends the step on new connections too. The first reply wins.
     async fn race(
         &self,
         first: impl Future<Output = HedgeResult> + Send,
@@ -122,9 +131,10 @@ impl<'a> HedgedStep<'a> {
         let mut first = Some(first.map(Ok).boxed());
         let attempt = |candidate| match candidate {
             0 => first.take().unwrap_or_else(|| pending().boxed()),
-            _ => self.repeat(before, &latest_id).boxed(),
+            _ => self.resend(before, &latest_id).boxed(),
         };
-        // Measured up to the limit rather than now, because a busy client notices the timeout late.
+        // The error reports the silence up to the end of the timeout. Measuring it afterwards would overstate it,
+        // because a busy client notices the timeout late.
         let silence = Cause::no_reply("answer", self.reconnecting.server.config.server(), self.until - sent);
         match race.run(2, attempt).await {
             Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
@@ -133,8 +143,10 @@ impl<'a> HedgedStep<'a> {
         }
     }
 
-    /// Sends the step on a new connection, once the first one is silent. The outer error decides nothing.
-    async fn repeat(&self, (id, mut replies): ReplyCount, latest_id: &AtomicU64) -> Result<HedgeResult, StepError> {
+    /// Waits until the first connection is silent, and then sends the step on a new one.
+    ///
+    /// An outer error means that this attempt has no result, so the race continues. The inner result ends the race.
+    async fn resend(&self, (id, mut replies): ReplyCount, latest_id: &AtomicU64) -> Result<HedgeResult, StepError> {
         while let Some(first) = self.reconnecting.current()
             && first.id == id
             && first.replies() != replies
@@ -152,7 +164,10 @@ impl<'a> HedgedStep<'a> {
         }
     }
 
-    /// Waits for a connection. It is the one with the id `silent` only if that has replied meanwhile.
+    /// Waits for a connection.
+    ///
+    /// `silent` is the id of a connection that has not replied. That one is returned only if it has replied in the
+    /// meantime.
     async fn connect(&self, silent: Option<u64>) -> Result<StepConnection<'a>, StepError> {
         if let Some((pool, slots)) = self.confirming {
             return Ok(StepConnection::Pooled(Box::new(match silent {
@@ -162,7 +177,8 @@ impl<'a> HedgedStep<'a> {
         }
         let pace = ConnectPace {
             stalled_after: self.delay.min(NO_REPLY_AFTER),
-            // Only a renewal shortens the backoff, so that a flood of short calls causes no flood of connections.
+            // Only a renewal may shorten the backoff between attempts to connect. Otherwise many calls with short
+            // timeouts would cause a flood of connections.
             max_pause: match self.step {
                 Step::Renew(_) => self.delay,
                 _ => Duration::MAX,
@@ -174,7 +190,10 @@ impl<'a> HedgedStep<'a> {
     }
 }
 
-/// What the result of one request says about its step, if another request may have run before it.
+/// Adjusts the result of a request, given that an earlier request of the same step may have run without a reply.
+///
+/// An error can then not promise that the step had no effect. And a release that finds no hold is unclear, because the
+/// earlier request may have released it.
 pub(super) fn after_unanswered(result: HedgeResult) -> HedgeResult {
     let mut answer = result.map_err(|error| StepError::possible(error.cause))?;
     if let Reply::Released(released @ Released::NotThere) = &mut answer.reply {
@@ -183,7 +202,9 @@ pub(super) fn after_unanswered(result: HedgeResult) -> HedgeResult {
     Ok(answer)
 }
 
-/// Sends a step once. The rarer steps are boxed, because each request copies a future of the largest size.
+/// Sends a step once, on one connection.
+///
+/// The rarer steps are boxed. Otherwise the future of every request would be as large as the largest of them.
 async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResult {
     match step {
         Step::Acquire(acquire) => steps::acquire(connection, acquire, until).await,

@@ -2,8 +2,8 @@
 -- inspect: reads everything that is stored for a name, whatever kind of object it is. It changes nothing.
 --
 -- KEYS[1]   the name
--- KEYS[2]   the grant record: "first size since", unless it is in the hash
--- KEYS[3]   Redisson's token
+-- KEYS[2]   the grant record: "<first token> <number of tokens> <time of the grant>", unless it is in the hash
+-- KEYS[3]   Redisson's fencing token
 -- KEYS[4]   the fair queue: a list of owner ids, head first
 -- KEYS[5]   the timeouts of the fair waiters, in milliseconds of server time
 -- KEYS[6]   the write intents: a sorted set of waiting writers, scored by expiry
@@ -11,7 +11,7 @@
 -- KEYS[8]   the leased permits: a sorted set of ids, scored by expiry in milliseconds
 -- KEYS[9]   the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[10]  the participants of the barrier's current round, scored by lease expiry in milliseconds
--- KEYS[11]  the queue of a mutex: entries "ttl tokens owner"
+-- KEYS[11]  the queue of a mutex: entries "<ttl> <tokens> <owner id>"
 -- KEYS[12]  the mark of a job
 --
 -- ARGV[1]   maximum number of hash fields, waiters and permits to list

@@ -1,4 +1,7 @@
-//! Runs `inspect.lua` and parses its reply.
+//! Inspects a name on Redis.
+//!
+//! `inspect.lua` reads the main key and all helper keys in one atomic step. This module parses its reply into a
+//! [`StoredKeys`]. The recipes then work out the kind of object and its holders, as they do for the embedded engine.
 
 use redis::Value;
 
@@ -16,7 +19,7 @@ use crate::engine::{Answer, Holder, MUTEX, QueueEntry, Reply, StepError, Target}
 
 pub(crate) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
 
-/// The most hash fields, waiters and permits to list. A large foreign key must not block the server.
+/// The maximum number of hash fields, waiters and permits to list, so that a huge key cannot block the server.
 const MAX_LISTED: u32 = 10_000;
 
 pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answer, StepError> {
@@ -30,6 +33,8 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     .await
 }
 
+/// Builds the script call. The keys of a name are the same for every kind of object, so any spec will do for the
+/// target.
 pub(super) fn inspect_call(name: Name) -> ScriptCall {
     let target = Target::new(&MUTEX, name);
     let keys = [
@@ -49,7 +54,7 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
     INSPECT.call(&keys, &[&MAX_LISTED])
 }
 
-/// Parses the script's reply. `server_time` is in microseconds.
+/// Parses the script's reply after its status and `server_time`, which is in microseconds.
 fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let now = server_time / 1000;
     let [
@@ -113,16 +118,19 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
     }
 }
 
-/// How long the longest read hold of each holder has left. There is a number for each field of the hash.
+/// Pairs each holder of a read-write lock with the longest TTL of its read holds.
+///
+/// `left` has one number for each field of the hash `fields`, in the same order.
 fn read_holds_of(fields: &Value, left: &Value) -> Option<HashMap<String, Option<u64>>> {
     let left = left.as_sequence()?.iter().map(time_left);
     let fields = fields.as_map_iter().into_iter().flatten();
     Some(fields.map(|(owner, _)| any_text(owner)).zip(left).collect())
 }
 
-/// Parses pairs of a member and its expiry, which may have an exponent, into holders with their time left.
+/// Parses a flat list of members and their expiries into holders, each with the time that it has left.
 ///
-/// The time is `None` if the member never expires or has no score.
+/// An expiry is the score of a sorted set, so Redis may write it with an exponent. The time left is `None` if the
+/// member never expires or has no score.
 fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<Holder>> {
     let pairs = pairs.as_sequence()?.chunks(2);
     pairs
@@ -144,7 +152,7 @@ fn queued(entries: &Value) -> Option<Vec<Holder>> {
     Some(waiters.collect())
 }
 
-/// The id of a permit, which Java keeps as bytes.
+/// Formats a permit's id as hexadecimal digits. On the server it is 16 raw bytes, as Redisson stores it.
 fn hex(id: &Value) -> String {
     match id {
         Value::BulkString(id) => id.iter().map(|byte| format!("{byte:02x}")).collect(),

@@ -1,13 +1,17 @@
-//! Whether a master stops granting locks when it is cut off from its replicas.
+//! Checks whether a master stops granting locks when it is cut off from its replicas.
+//!
+//! In a network partition, a replica may be promoted while some clients still reach the old master. Both would then
+//! grant the same lock. The settings `min-replicas-to-write` and `min-replicas-max-lag` make the old master refuse
+//! writes. The doctor checks these settings, and so does a keeper behind sentinels when it connects.
 
 use std::collections::BTreeMap;
 
-/// The highest `min-replicas-max-lag` with which an isolated master stops soon enough.
+/// The highest `min-replicas-max-lag`, in seconds, with which an isolated master stops soon enough.
 const MAX_SAFE_LAG_SECS: u64 = 2;
 
-/// How long a master accepts writes after it loses its replicas, or `None` if it never stops.
+/// For how many seconds a master accepts writes after it has lost its replicas. `None` if it never stops.
 pub(crate) fn isolated_write_secs(settings: &BTreeMap<String, String>) -> Option<u64> {
-    // A zero in either setting disables the limit.
+    // Redis turns this protection off if either setting is 0.
     let enabled = |name| settings.get(name)?.parse::<u64>().ok().filter(|value| *value > 0);
     enabled("min-replicas-to-write").and(enabled("min-replicas-max-lag"))
 }

@@ -1,4 +1,9 @@
-//! One `SCAN` step on one server.
+//! Lists the names of the objects on one server, one page of `SCAN` at a time.
+//!
+//! Redis keeps no index of the objects, so a listing scans the keys in two passes. The first pass finds the main keys
+//! that match the caller's pattern. The second finds the helper keys of objects that currently have no main key: the
+//! queue of a free fair mutex, and the mark of a job. The cluster and the quorum do this on each of their servers in
+//! turn.
 
 use std::sync::Arc;
 
@@ -15,13 +20,15 @@ use crate::base::pattern::Pattern;
 use crate::engine::{Cursor, Page, StepError};
 use crate::error::Refusal;
 
-/// The `COUNT` of one `SCAN`. It is small because the server serves no other client meanwhile.
+/// The `COUNT` of one `SCAN`. It is small, because the server serves no other client during the command.
 const KEYS_PER_STEP: u32 = 100;
 
-/// Matches every helper key, because each has a hash tag. One pattern cannot list the two prefixes that matter.
+/// The pattern of the second pass. It matches the helper keys by the hash tag after their prefix.
+///
+/// Only two prefixes matter, but a pattern cannot list alternatives. So the client filters the keys itself.
 const HELPER_KEYS: &str = "*:*{*";
 
-/// The position of a scan. Each server is scanned for the pattern, and then for the helper keys that reveal a name.
+/// The position of a listing, which the caller passes back as an opaque cursor.
 #[derive(Clone, Default)]
 pub(crate) struct ScanPosition {
     /// The index of the current server, among the nodes of a quorum or in `masters`.
@@ -30,10 +37,11 @@ pub(crate) struct ScanPosition {
     pub(super) masters: Vec<(String, u16)>,
     /// How many unreachable nodes of a quorum were skipped.
     pub(crate) skipped: usize,
+    /// Whether the scan of the current server is in its second pass.
     is_in_helper_keys: bool,
     /// The current server's own `SCAN` cursor.
     cursor: u64,
-    /// The number of failovers when the scan began. After another one, `cursor` is meaningless.
+    /// The count of failovers when the scan began. After a further failover, `cursor` is meaningless on the new master.
     failovers: Option<u64>,
 }
 
@@ -50,6 +58,7 @@ impl ScanPosition {
     }
 }
 
+/// Scans one page of keys. Returns the names found, and the next position unless this server is finished.
 pub(super) fn list<'a>(
     reconnecting: &'a Arc<ReconnectingConnection>,
     mut at: ScanPosition,
@@ -82,10 +91,10 @@ pub(super) fn list<'a>(
     })
 }
 
-/// Keeps the keys whose type and value could belong to an object.
+/// Filters out the keys whose type or value rules out an object.
 ///
-/// Most keys on a server do not, and these checks cost about a twentieth of an inspection. A key is kept if the server
-/// refuses its check.
+/// Most keys on a server are application data, and these checks cost about a twentieth of a full inspection. If the
+/// server refuses the check of a key, that key is kept.
 async fn possible_objects(
     connection: &Connection,
     keys: Vec<&str>,

@@ -1,4 +1,7 @@
-//! Lists the Lua scripts and preloads them, for deployments where clients may not load scripts.
+//! Lists all Lua scripts, and loads them into the servers in advance.
+//!
+//! A keeper normally loads a script when the server reports it missing. Some deployments do not allow that to clients.
+//! An administrator then loads the scripts with the CLI, or with `KeeperBuilder::load_scripts`.
 
 use std::fmt;
 
@@ -50,7 +53,7 @@ impl fmt::Debug for LuaScript {
 
 /// Returns all scripts of this version of the library.
 ///
-/// An administrator loads them where keepers may not: see
+/// If keepers are not allowed to load scripts, an administrator must load these in advance. See
 /// [`KeeperBuilder::load_scripts`](crate::KeeperBuilder::load_scripts).
 ///
 /// ```
@@ -75,7 +78,7 @@ pub fn scripts() -> Vec<LuaScript> {
     scripts
 }
 
-/// The address of each server, and whether it has the scripts now.
+/// The address of each server, with the result of loading the scripts into it.
 type LoadResults = Vec<(String, Result<(), Error>)>;
 
 /// Loads all [`scripts`] into each master and its connected replicas.

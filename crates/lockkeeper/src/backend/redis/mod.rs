@@ -1,15 +1,16 @@
-//! The Redis engine: keeps the state on one server, or on the master of a Sentinel deployment.
+//! The Redis engine, which stores the objects on one server, or on the master of a Sentinel deployment.
 //!
-//! A step travels through these modules:
+//! The engines for a cluster and for a quorum are built from several of these. A step travels through these modules:
 //!
-//! 1. [`RedisEngine`] chooses the [`reconnecting`] connection for the caller's runtime.
-//! 2. [`hedging`] enforces the time limit, and repeats the step on another connection if the first stays silent.
-//! 3. [`steps`] and its siblings turn the step into a call of an [object's](crate::backend::recipes) script. A mutex
-//!    first tries the cheaper requests in [`uncontended`].
-//! 4. [`connection`] sends the call, and [`reply`] parses the result.
+//! 1. [`RedisEngine`] chooses a [`reconnecting`] connection: that of the caller's runtime, or the background
+//!    connection.
+//! 2. [`hedging`] enforces the timeout, and sends the step again on a new connection if the first stays silent.
+//! 3. [`steps`], [`renewal`] or [`inspect`] turns the step into a call of an [object's](crate::backend::recipes)
+//!    script. A mutex first tries the cheaper requests in [`uncontended`].
+//! 4. [`connection`] sends the call. [`reply`] parses the reply, and [`refusal`] classifies an error reply.
 //!
-//! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
-//! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
+//! [`server`] holds the state that all connections share. Its [`endpoint`] is a fixed address, or comes from
+//! [`sentinel`]. [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 
 pub(crate) mod cluster;
 mod config;
@@ -73,17 +74,19 @@ use crate::engine::{
 };
 use crate::error::{Error, Refusal};
 
-/// Keeps the state on one Redis or Valkey server.
+/// The engine that stores the objects on one Redis or Valkey server.
 ///
 /// A connection is driven by the runtime that opened it, and stalls or closes with that runtime. So each runtime that
-/// calls the keeper gets a foreground connection, which needs no thread switch. Work that must continue regardless uses
-/// the background connection, on the keeper's own runtime.
+/// calls the keeper gets its own *foreground* connection, which it can use without a thread switch. Work that must
+/// continue whatever the callers do, such as renewals, uses the *background* connection on the keeper's own runtime.
 pub(crate) struct RedisEngine {
     server: Arc<Server>,
     background: Arc<ReconnectingConnection>,
+    /// One connection for each runtime that has called the keeper.
     foreground: RwLock<Vec<Arc<ReconnectingConnection>>>,
+    /// Set if replicas must confirm grants.
     confirming: Option<Arc<ConfirmingPool>>,
-    /// Whether replicas confirm grants, and the address is not yet known to stand for a single server.
+    /// Whether `check_not_sharded` must still succeed before an acquire is sent.
     needs_sharding_check: AtomicBool,
     signals: Arc<SignalTable>,
     updates: optimistic::Updates,
@@ -128,7 +131,7 @@ impl RedisEngine {
         Ok(engine)
     }
 
-    /// Makes the next step try the cheap requests, whatever the earlier ones have met.
+    /// Forgets which names were contended, so that the next step tries the cheap requests again.
     #[cfg(test)]
     pub(crate) fn forget_contention(&self) {
         self.server.contention.forget();
@@ -169,21 +172,24 @@ impl RedisEngine {
         find(&all)
     }
 
-    /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
+    /// Connects if necessary, and returns the current run of the server process. `None` if restarts are not tracked.
     pub(crate) async fn run(&self, connection_kind: ConnectionKind, until: Instant) -> Result<Option<ServerRun>, StepError> {
         let chosen = self.choose(connection_kind);
         chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
         self.known_run()
     }
 
-    /// Returns the server's run as of the latest connection, or `None` if there was none or restarts are not tracked.
+    /// Returns the run of the server process that the latest connection has found.
+    ///
+    /// The result is `None` if there was no connection yet, or if restarts are not tracked.
     pub(crate) fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
         self.server.uptime.run().transpose()
     }
 
-    /// Refuses `replicas=` if the address stands for several servers, because `WAIT` would ask only one of them.
+    /// Rejects `replicas=` if a proxy spreads the keys over several servers, because `WAIT` would reach only one of
+    /// them.
     ///
-    /// A probe that fails proves nothing, so the next acquire repeats it.
+    /// A probe that fails proves nothing, so the next acquire tries it again.
     async fn check_not_sharded(&self, timeout: Duration) -> Result<(), StepError> {
         if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
@@ -207,7 +213,7 @@ impl RedisEngine {
         Err(StepError::refused(Refusal::Unsupported, detail))
     }
 
-    /// Logs a warning if a partitioned master would keep granting locks after a failover.
+    /// Logs a warning if the master would keep granting locks while it is cut off and a replica has replaced it.
     fn warn_of_split_brain(&self) {
         let (server, background) = (Arc::clone(&self.server), Arc::clone(&self.background));
         spawn(&self.background.runtime, async move {
@@ -243,7 +249,7 @@ impl RedisEngine {
     }
 }
 
-/// Resets all connections after each failover, so that they reach the new master without a backoff.
+/// Resets the connections after each failover, so that they reach the new master without waiting for their backoff.
 async fn reset_after_failovers(mut failovers: watch::Receiver<u64>, engine: Weak<RedisEngine>) {
     while failovers.changed().await.is_ok() {
         let Some(engine) = engine.upgrade() else { return };
@@ -266,7 +272,8 @@ impl Engine for RedisEngine {
         Box::pin(async move {
             self.reach().await.map_err(connecting_error)?;
             let timeout = self.server.config.options.response_timeout;
-            // A server that refuses writes may still be inspected, so only a proxy or a silence fails the connecting.
+            // The probe writes a key. If the server only refuses that, connecting still succeeds, because the caller
+            // may just want to inspect. A sharding proxy or a missing reply is an error.
             if let Err(error) = self.check_not_sharded(timeout).await
                 && (self.server.is_spread() || !matches!(error.cause, Cause::Refused(..)))
             {
@@ -281,7 +288,8 @@ impl Engine for RedisEngine {
 
     fn perform(&self, connection_kind: ConnectionKind, step: Step, mut timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move {
-            // A lazy keeper is in use before it is ready, and even if it never will be.
+            // A lazy keeper sends steps before `ready` has succeeded, and even if it never does. So an acquire must
+            // make the check too.
             if matches!(step, Step::Acquire(_)) && self.needs_sharding_check.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 Box::pin(self.check_not_sharded(timeout)).await?;
@@ -331,7 +339,8 @@ impl Engine for RedisEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // An inspection has just proven this connection alive, and a long client list here delays no renewal.
+        // Prefer the foreground connection. An inspection has just shown that it is alive, and a long reply to
+        // `CLIENT LIST` delays no renewal there.
         if let Some(connection) = self.choose(ConnectionKind::Foreground) {
             return Box::pin(async move { process::perform(&connection, request, Instant::now() + timeout).await });
         }

@@ -1,4 +1,7 @@
-//! A pool of connections for commands that cannot share one, such as `WAIT` and `WATCH`.
+//! A pool of connections for commands that cannot share a connection.
+//!
+//! `WAIT` blocks its connection, and `WATCH` applies to all commands on it. So steps that replicas must confirm, and
+//! optimistic updates, each take a connection for themselves and put it back afterwards.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -51,9 +54,11 @@ impl Pool {
         }
     }
 
+    /// Opens a new connection.
     pub(super) async fn open(&self) -> Result<Connection, StepError> {
         let server = Arc::clone(&self.server);
-        // The connection may serve callers on any runtime, so its driver must outlive their runtimes.
+        // Later callers on any runtime may use the connection. So the keeper's runtime drives it, which outlives
+        // theirs.
         let opening = run_on(&self.keeper, async move { Connection::open(&server).await });
         opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }

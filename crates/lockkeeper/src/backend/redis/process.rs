@@ -1,4 +1,8 @@
-//! Writes and reads process records, and finds processes in `CLIENT LIST`.
+//! Finds out which process is behind an owner id, so that an inspection can name a lock's holder.
+//!
+//! An owner id contains only the id of its keeper. Each keeper therefore writes a *process record*: a key under that
+//! id, whose value has its program, host and pid. The keeper's connections have the same text as their name, so
+//! `CLIENT LIST` shows whether the process is still connected.
 
 use std::sync::Arc;
 
@@ -13,19 +17,22 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::process::ProcessId;
 use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, StepError};
 
-/// The second word of a record, if the process was allowed to name its connection.
+/// The second word of a record if the server has accepted the connection's name.
+///
+/// Only then can the process appear in `CLIENT LIST`.
 const NAMED: &str = "named";
 
-/// How much of a record is read. The key may hold any data of any size.
+/// How much of a record is read. Another client may have written data of any size under that key.
 const MAX_RECORD_BYTES: usize = 512;
 
-/// The start of a record's key. The process id follows.
+/// The prefix of a record's key. The keeper's id follows.
 pub(crate) const RECORD_PREFIX: &str = "lockkeeper_process:";
 
 pub(super) fn record_key(id: ProcessId) -> String {
     format!("{RECORD_PREFIX}{id}")
 }
 
+/// Writes this keeper's record, reads the record of another, or lists the connected keepers.
 pub(super) fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     request: ProcessRequest,
@@ -60,6 +67,7 @@ pub(super) fn perform(
     })
 }
 
+/// Finds the keepers in the reply to `CLIENT LIST`.
 fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {
     let mut list = ProcessList::default();
     for line in clients.lines() {
@@ -69,7 +77,8 @@ fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {
             list.records.insert(id, ProcessRecord { process, is_listable });
         }
     }
-    // If the list lacks the very connection that requested it, a proxy may be hiding the names.
+    // The list must contain this keeper's own connection. If it does not, a proxy may be hiding the names, and the
+    // absence of another process proves nothing.
     list.is_complete = list.records.contains_key(&own_id);
     list
 }

@@ -1,4 +1,11 @@
-//! A shared connection that is opened on demand and replaced when it fails.
+//! A shared connection that is opened on demand, and replaced when it fails.
+//!
+//! The engine's foreground and background connections are of this type. A connection is replaced in two cases:
+//!
+//! - It has closed. The next caller then starts an *attempt* to connect, and all other callers wait for the same
+//!   attempt.
+//! - It is silent. The server may only be slow, so the old connection is pinged while a new one is opened. The one that
+//!   responds first is kept.
 
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -19,23 +26,25 @@ use crate::engine::{Cause, StepError};
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
 
-/// A connection that reconnects, driven by one runtime.
+/// A connection that reconnects. One runtime drives it.
 ///
-/// Callers that find no connection share one attempt to connect, and the pauses between attempts grow during an outage.
-/// It is [`hedging`](super::hedging) that decides when a connection or an attempt has been silent for too long.
+/// During an outage, the pauses between the attempts to connect grow. [`hedging`](super::hedging) decides when a step
+/// has waited too long for a connection or an attempt, and asks for a new one.
 pub(super) struct ReconnectingConnection {
     pub(super) server: Arc<Server>,
     pub(super) runtime: Handle,
     state: RwLock<ReconnectState>,
-    /// Changes at the end of each attempt and after a failover. It has the error of the last attempt, if that failed.
+    /// The error of the last attempt, if that failed.
+    ///
+    /// It is set at the end of each attempt and after a failover, which wakes the callers that wait for a connection.
     last_error: watch::Sender<Option<StepError>>,
 }
 
 struct ReconnectState {
     connection: Option<Arc<Connection>>,
-    /// The start of the latest attempt, while its task runs.
+    /// When the latest attempt began. Its task owns the `Arc`, so this can be upgraded only while the attempt runs.
     attempt: Weak<Instant>,
-    /// Alive while a task pings the connection after an abandoned request.
+    /// Can be upgraded while a task pings the connection after an unanswered request. It prevents a second such task.
     probe: Weak<()>,
     backoff: Backoff,
     /// When the last attempt began or failed, and the pause before the next one.
@@ -51,16 +60,18 @@ impl ReconnectState {
 /// How soon a caller needs another attempt to connect.
 #[derive(Clone, Copy)]
 pub(super) struct ConnectPace {
-    /// The age at which a running attempt no longer keeps the caller from starting another. A single lost packet
-    /// can stall an attempt for longer than a lease.
+    /// How long the caller waits for a running attempt before it starts another.
+    ///
+    /// A single lost packet can stall an attempt for longer than a lease.
     pub(super) stalled_after: Duration,
-    /// The longest backoff that the caller accepts.
+    /// The longest pause between two attempts that the caller accepts. It shortens a longer backoff.
     pub(super) max_pause: Duration,
-    /// The caller's time limit. If the backoff lasts longer, the caller gets the last error at once.
+    /// When the caller's timeout ends. If the backoff lasts beyond that, the caller gets the last error at once.
     pub(super) until: Instant,
 }
 
 impl ConnectPace {
+    /// The pace of a caller that accepts any backoff, and waits for a running attempt however long it takes.
     const fn unhurried(until: Instant) -> Self {
         Self {
             stalled_after: Duration::MAX,
@@ -104,14 +115,16 @@ impl ReconnectingConnection {
         self.reconnect(None, ConnectPace::unhurried(until))
     }
 
-    /// Like [`connection`](Self::connection), but probes the connection if the caller's request gets no reply.
+    /// Like [`connection`](Self::connection), but the connection is checked afterwards if the caller's request gets no
+    /// reply.
     pub(super) async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout<'_>, StepError> {
         Ok(Checkout::new(self, self.connection(until).await?))
     }
 
-    /// Waits for the next attempt that ends, and starts one if necessary. Dropping the future cancels no attempt.
+    /// Returns an open connection. If there is none, waits for an attempt to connect, and starts one if necessary.
     ///
-    /// Returns the connection with the id `silent` only if it replies before a new one is open.
+    /// `silent` is the id of a connection that the caller has found silent. That one is returned only if it replies
+    /// before a new one is open. Dropping the future does not cancel an attempt.
     pub(super) fn reconnect(
         self: &Arc<Self>,
         mut silent: Option<u64>,
@@ -155,7 +168,9 @@ impl ReconnectingConnection {
         self.last_error.send_replace(None);
     }
 
-    /// Starts an attempt unless one is running, or has just succeeded. If the backoff forbids that, returns its end.
+    /// Starts an attempt to connect, unless one is running or has just succeeded.
+    ///
+    /// If the backoff does not allow an attempt yet and none is running, returns the time at which the backoff ends.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, pace: ConnectPace) -> Option<Instant> {
         let mut state = self.write();
         let now = Instant::now();
@@ -221,11 +236,13 @@ impl ReconnectingConnection {
     }
 }
 
-/// Returns a new connection, or the `silent` one if that replies first. So a slow server keeps its connection.
+/// Opens a new connection, and pings the `silent` one meanwhile. Returns the one that responds first.
+///
+/// So a server that is only slow keeps its connection.
 async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
     let attempt = |candidate| match &silent {
-        // The reply to an abandoned request is not counted, so this needs a request of its own.
+        // The ping is needed because the late reply to an abandoned request is not counted, and so would go unnoticed.
         Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
         _ => Connection::open(server).map(|opened| Ok(opened.map(Arc::new))).boxed(),
     };
@@ -233,17 +250,18 @@ async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -
     let result = race.await.expect("the last candidate always has a result");
     let server = server.config.server();
     match silent {
-        // The reply to the ping may still be queued behind others.
+        // Other replies have arrived, so the old connection works. The reply to the ping may be queued behind them.
         Some(slow) if Some(slow.replies()) != replies => Ok(slow),
         Some(_) if result.is_ok() => result.inspect(|_| tracing::debug!(%server, "a silent connection is replaced")),
         _ => result.inspect_err(|error| tracing::debug!(%server, ?error, "no connection")),
     }
 }
 
-/// A shared connection with a request in flight.
+/// A shared connection that a caller is using for one request.
 ///
-/// Dropping it without a reply probes the connection in the background, because the next caller's time limit may be
-/// too short for that as well.
+/// If this value is dropped and no reply has arrived since it was created, the connection may be dead. It is then
+/// pinged in the background, and replaced if it stays silent. Otherwise callers with very short timeouts would use a
+/// dead connection forever, because none of them waits long enough to replace it.
 pub(super) struct Checkout<'a> {
     owner: &'a Arc<ReconnectingConnection>,
     connection: Arc<Connection>,

@@ -1,4 +1,9 @@
-//! Classifies errors of the server and the driver, and decides whether the request may have had an effect.
+//! Converts the errors of Redis, and of the `redis` crate (*the driver*), into a [`StepError`].
+//!
+//! The services need two facts about each error. The first is its class. For an error reply that is a [`Refusal`],
+//! which decides whether a retry can succeed. The second is its [`Effect`]: whether the request may have changed
+//! something, so that it must be undone. This module also adds advice to the messages, and keeps credentials out of
+//! them.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -9,7 +14,9 @@ use super::config::RedisConfig;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Refusal};
 
-/// Error codes. The code is the first word of an error, but before Redis 7 a script error has it in the middle.
+/// The known error codes with their classes.
+///
+/// The code is normally the first word of an error. Before Redis 7, an error inside a script has it in the middle.
 const CODES: [(&str, Refusal); 21] = [
     ("OOM", Refusal::OutOfMemory),
     ("READONLY", Refusal::ReadOnly),
@@ -52,17 +59,18 @@ const PHRASES: [(&str, Refusal); 12] = [
     ("unsupported command", Refusal::Unsupported),
     ("Unknown Redis command called from", Refusal::Unsupported),
     ("command is not allowed from script", Refusal::Unsupported),
-    // Proxies that check slots use words of their own.
+    // Proxies that check slots do not always use the code `CROSSSLOT`.
     ("same slot", Refusal::CrossSlot),
     ("same hash slot", Refusal::CrossSlot),
 ];
 
-/// How the driver starts its error if the login has succeeded and `SELECT` fails.
+/// The start of the driver's error message if the login has succeeded and `SELECT` fails.
 const SELECT_FAILED: &str = "Redis server refused to switch database";
 
 /// Finds the code or phrase that identifies an error.
 fn recognise(code: &str, detail: &str) -> Option<&'static (&'static str, Refusal)> {
     let by_code = |code: &str| CODES.iter().find(|(known, _)| *known == code);
+    // This finds a code inside a script's error, such as:
     // "ERR Error running script (call to f_..): @user_script:12: -READONLY You can't write .."
     let inner_codes = detail.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
     let found = std::iter::once(code).chain(inner_codes).find_map(by_code);
@@ -74,18 +82,20 @@ fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
     let Some(&(_, refusal)) = recognise(code, detail) else {
         return (Refusal::Other, Effect::Possible);
     };
-    // The server quotes the command first, and may then quote its arguments.
+    // The first quoted word is the command. Later ones may be its arguments.
     let is_about_eval = (detail.split(['\'', '`']).nth(1)).is_some_and(|command| command.eq_ignore_ascii_case("eval"));
     match refusal {
-        // `EVAL` is the last way to send a script that the server lacks.
+        // The client uses `EVAL` only as the last way to run a script that the server lacks. So the real problem is the
+        // missing script.
         Refusal::Permission | Refusal::Unsupported if is_about_eval => (Refusal::ScriptMissing, Effect::None),
-        // A forbidden or unknown command can fail in the middle of a script. Other errors precede its first write.
+        // A forbidden or unknown command can fail in the middle of a script, after a write. All other known errors
+        // occur before a script's first write.
         Refusal::Permission | Refusal::Unsupported if detail.contains("script") => (refusal, Effect::Possible),
         _ => (refusal, Effect::None),
     }
 }
 
-/// Converts an error reply.
+/// Converts an error reply of the server, and adds a hint for common mistakes in the configuration.
 pub(super) fn server_refused(config: &RedisConfig, error: &ServerError) -> StepError {
     let detail = error.details().unwrap_or_default();
     let (refusal, effect) = classify(error.code(), detail);
@@ -114,7 +124,7 @@ pub(super) fn broken(config: &RedisConfig, error: &RedisError) -> StepError {
     StepError::possible(Cause::Unreachable(config.scrub(&error.to_string())))
 }
 
-/// Converts an error from connecting. No request was sent yet.
+/// Converts an error that occurred while connecting. No step was sent yet, so it had no effect.
 pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepError {
     if let Some(cause) = tls_cause(config, error) {
         return StepError::none(cause);
@@ -126,7 +136,7 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
             let code = error.code().unwrap_or_default();
             match classify(code, detail).0 {
                 Refusal::Unsupported => without_resp3(config),
-                // Before a login, this is how Valkey 9 answers any command that it does not know.
+                // Before a login, Valkey 9 replies like this to any command that it does not know, here to `HELLO`.
                 _ if config.sends_password() && detail.starts_with("Authentication required") => without_resp3(config),
                 refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
                     Cause::Refused(refusal, format!("{}: {}", config.server(), login_refused(code, detail)))
@@ -151,6 +161,7 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
     StepError::none(cause)
 }
 
+/// The message for a server that requires a password when none is configured.
 fn password_missing(config: &RedisConfig) -> String {
     let sentinels = if config.has_sentinels() {
         "; the sentinels get theirs from sentinel-login="
@@ -164,7 +175,7 @@ fn password_missing(config: &RedisConfig) -> String {
     )
 }
 
-/// Describes the reply to a login in the client's own words, because the reply may quote the password.
+/// Describes why the server refused a login. It does not quote the server's reply, which may contain the password.
 fn login_refused(code: &str, detail: &str) -> String {
     let reason = match recognise(code, detail) {
         Some((known, Refusal::Permission)) => &format!("{known}; check the user and the password"),
@@ -193,8 +204,9 @@ pub(super) fn is_replica(cause: &Cause) -> bool {
     }
 }
 
+/// The cause of a failed TLS handshake, or `None` if the error has nothing to do with TLS.
 fn tls_cause(config: &RedisConfig, error: &RedisError) -> Option<Cause> {
-    // The driver reports its `Arc` as the source, rather than the error inside.
+    // The driver wraps the original error in an `Arc`, and reports that `Arc` as the source.
     let shared: &Arc<dyn Error + Send + Sync> = error.source()?.downcast_ref()?;
     config
         .options

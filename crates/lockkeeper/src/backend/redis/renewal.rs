@@ -1,7 +1,11 @@
-//! Renews holds in batches: one script for up to a hundred of them.
+//! Renews holds on Redis in batches, with one script call for up to a hundred of them.
 //!
-//! A proxy may send a script to a server that has only some of its keys. A hold that the script finds is renewed
-//! anyway. Any other is asked for once more, alone, before it counts as lost.
+//! The keys of a batch belong to different names, which needs care behind a sharding proxy. Such a proxy may send the
+//! whole script to the server of its first key. The script then renews the holds that it finds there, and reports the
+//! others as lost, although they exist on other servers.
+//!
+//! So a hold that a batch reports as lost is renewed once more, alone, before it counts as lost. If that succeeds, the
+//! client knows of the proxy, and from then on puts only the holds of one name into a batch.
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -15,25 +19,27 @@ use crate::backend::recipes::calls_of;
 use crate::base::task::join_all;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
-/// Limits how long one script blocks the server.
+/// The maximum number of holds in one script call. It limits how long the script blocks the server.
 const MAX_BATCH_LEN: usize = 100;
 
 /// One result per entry of a step, or of a batch.
 type RenewalResults = Vec<Result<Renewed, StepError>>;
 
-/// Renews all entries. The batches are sent concurrently and fail independently.
+/// Renews all holds of a step. They are split into batches, which are sent concurrently and fail independently.
 pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
     let scope = BatchScope::of(connection);
     let batches = batches(entries, scope);
     let send = async |batch: &Vec<usize>| {
         let holds = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
         let answer = renew_batch(connection, &holds, until).await;
+        // Whether the hold at this index of the batch must be renewed again, alone. The batch is routed by its first
+        // key, so a result for that key is reliable.
         let is_doubtful = |place: &usize| match &answer {
             _ if scope != BatchScope::Together => false,
             Ok(answer) => {
                 answer.reply[*place] == Ok(Renewed::Gone) && holds[*place].target.key() != holds[0].target.key()
             }
-            // The refusal may concern one name, or their combination.
+            // The server may have refused the batch because of one name, or because of their combination.
             Err(error) => holds.len() > 1 && !error.is_transient(),
         };
         let send_alone = async |place: usize| {
@@ -47,9 +53,9 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
         answers.insert(0, (batch.clone(), answer));
         answers
     };
-    // A later answer for an entry replaces an earlier one.
+    // The result of a hold that was renewed alone comes later in this list, and replaces that of its batch.
     let (batches, answers): (Vec<_>, Vec<_>) = join_all(batches.iter().map(send)).await.into_iter().flatten().unzip();
-    // Deadlines count from the sending of a request, so the earliest one is safe for all.
+    // A deadline counts from when its request was sent. The earliest of these times is safe for all holds.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
     let stamp = answers.iter().flatten().map(|answer| answer.stamp).min();
@@ -64,13 +70,14 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     Ok(Answer::new(Reply::Renewed(results), sent, stamp))
 }
 
-/// Which names share a script.
+/// Which names may share one script call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BatchScope {
-    /// Nothing has shown that there are several servers.
+    /// All names, because nothing has shown that there are several servers.
     Together,
+    /// The names of one slot, because the server refuses a script with keys of different slots.
     BySlot,
-    /// A proxy spreads the keys by a rule of its own.
+    /// Each name alone, because a proxy spreads the keys by a rule of its own.
     ByName,
 }
 
@@ -86,7 +93,9 @@ impl BatchScope {
     }
 }
 
-/// Entries of one group can share a batch if they have the same script, mode, lease and longest lease.
+/// The key by which holds are sorted into batches.
+///
+/// Holds can share a batch if the `scope` allows it, and they have the same script, mode, lease and longest lease.
 fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
     let (spec, key) = (entry.target.spec, entry.target.key());
     let group = match scope {
@@ -111,18 +120,20 @@ fn batches(entries: &[Renew], scope: BatchScope) -> Vec<Vec<usize>> {
         .collect()
 }
 
+/// Renews one batch, and retries once if the request has missed its use-by.
 async fn renew_batch(
     connection: &Connection,
     batch: &[&Renew],
     until: Instant,
 ) -> Result<Answer<RenewalResults>, StepError> {
     match renew_once(connection, batch, until).await {
-        // The refusal carried the server time, so the retry has a valid use-by.
+        // That reply has corrected the estimate of the server's clock, so the retry gets a valid use-by.
         Err(StepError { cause: Cause::Late, .. }) => renew_once(connection, batch, until).await,
         result => result,
     }
 }
 
+/// Sends one batch. If replicas must confirm it and too few do, each renewed hold gets an error instead.
 fn renew_once<'a>(
     connection: &'a Connection,
     batch: &'a [&'a Renew],

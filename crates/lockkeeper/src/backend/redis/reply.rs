@@ -1,4 +1,7 @@
-//! Parses the replies of scripts and commands.
+//! Parses the replies of Lockkeeper's scripts, and of the few Redis commands that the client sends directly.
+//!
+//! Almost all scripts reply with an array that starts with a [`Status`] and the server's time. The header of each
+//! script describes the values that follow.
 
 use redis::Value;
 
@@ -6,7 +9,7 @@ use crate::backend::recipes::stored::kind_of_found;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The first number of a script's reply.
+/// The first number of a script's reply. The scripts send the variants as 0 to 4, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     /// The step succeeded.
@@ -15,9 +18,9 @@ pub(crate) enum Status {
     Not,
     /// The request arrived after its use-by time and changed nothing.
     Late,
-    /// A key is of another kind, and nothing changed. The kind follows.
+    /// A key holds another kind of object, and nothing changed. The reply names that kind.
     WrongKind,
-    /// The hold to convert does not exist, and nothing changed.
+    /// The step needs a hold that does not exist, such as the read hold of an upgrade. Nothing changed.
     NotHeld,
 }
 
@@ -59,7 +62,7 @@ impl<'a> ScriptReply<'a> {
     }
 }
 
-/// The error for a malformed reply. The request's effect is unknown, but final.
+/// The error for a malformed reply. The request may have had an effect, but it cannot run any later.
 pub(super) fn not_understood() -> StepError {
     let message = "the server's reply was not understood".to_owned();
     StepError::possible(Cause::Refused(Refusal::Other, message))

@@ -1,4 +1,7 @@
-//! Checks each script's header against its code and against the calls that the engine sends.
+//! Checks that the header of each Lua script agrees with the script's code, and with the calls that the engine sends.
+//!
+//! A header is the comment at the top of a script. It starts with the script's name, lists each key and argument on a
+//! line such as `KEYS[1]  the lock`, and has the sections `Reply` and `Cost`. These tests need no server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,13 +18,16 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{InFlightRequests, ObjectSpec, Renew, Step, Target, all_specs};
 
-/// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
+/// The entries that a script's header declares for `KEYS` or for `ARGV`.
 #[derive(Debug, Default, PartialEq)]
 struct Declared {
+    /// The single entries, such as the 2 of `KEYS[2]`.
     numbers: BTreeSet<usize>,
+    /// Whether the header also has a range, such as `KEYS[1..n]`.
     ranges: bool,
 }
 
+/// Reads the header's entries for `table`, which is `KEYS` or `ARGV`.
 fn declared(script: &Script, table: &str) -> Declared {
     let mut declared = Declared::default();
     for line in script
@@ -43,6 +49,7 @@ fn declared(script: &Script, table: &str) -> Declared {
     declared
 }
 
+/// The lines of a script without their comments.
 fn code(script: &Script) -> impl Iterator<Item = &str> {
     script
         .variant(false)
@@ -51,7 +58,7 @@ fn code(script: &Script) -> impl Iterator<Item = &str> {
         .map(|line| line.split("--").next().unwrap_or_default())
 }
 
-/// The fixed numbers with which the code reads `KEYS` or `ARGV`.
+/// The constant indices with which the script's code reads `table`, which is `KEYS` or `ARGV`.
 fn used(script: &Script, table: &str) -> BTreeSet<usize> {
     let opening = format!("{table}[");
     code(script)
@@ -60,6 +67,7 @@ fn used(script: &Script, table: &str) -> BTreeSet<usize> {
         .collect()
 }
 
+/// A batch of sample renewals.
 fn holds(entries: usize, kind: &'static ObjectSpec) -> Vec<Renew> {
     (0..entries)
         .map(|_| Renew {
@@ -76,9 +84,10 @@ fn target(kind: &'static ObjectSpec) -> Arc<Target> {
     Arc::new(Target::new(kind, Name::new("a").unwrap()))
 }
 
-/// A script call, with the numbers of keys and arguments beyond the individually numbered ones.
+/// A script call. For a batch, the pair counts the keys and the arguments that the header declares by a range.
 type SampleCall = (&'static Script, Cmd, Option<(usize, usize)>);
 
+/// At least one sample call of every script.
 fn calls() -> Vec<SampleCall> {
     let mut calls = vec![
         (&INSPECT, inspect_call(Name::new("a").unwrap()).1, None),
@@ -99,7 +108,7 @@ fn calls() -> Vec<SampleCall> {
         }
         if spec.kind.has_holders() {
             let (script, command) = calls_of(spec).renew(&Vec::from_iter(&holds(3, spec)), samples::WINDOW);
-            // Each read hold has a key of its own, and so have some grant records.
+            // Read holds, and the grant records of some locks, add a second key for each of the three holds.
             let beside = 3 * usize::from(target.grant_key().is_some());
             calls.push((script, command, Some((3 + beside, 3))));
         }
@@ -195,7 +204,8 @@ fn no_key_is_built_inside_a_script() {
                 !line.contains(":{") && !line.contains("'redisson") && !line.contains("'lockkeeper"),
                 "{line}"
             );
-            // The second argument of each call is a key or a channel: from KEYS, or a local that is one.
+            // The argument after the command's name is a key or a channel. It must come from KEYS, directly or through
+            // a variable whose name starts with `key`.
             for call in ["call('", "pcall('"] {
                 for rest in line.split(call).skip(1) {
                     let Some((command, arguments)) = rest.split_once("',") else {
@@ -225,7 +235,8 @@ fn hashes_are_those_of_the_text() {
     );
 }
 
-/// A quoted placeholder is valid Lua, so the script would fail only when it runs, perhaps after a write.
+/// A placeholder that was not replaced is valid Lua if it is inside quotes. The script would then fail only when it
+/// runs, perhaps after a write.
 #[test]
 fn every_constant_is_filled_in() {
     for script in all() {

@@ -1,4 +1,7 @@
-//! The state that all connections to one server share.
+//! The state that all connections of one engine share, and the estimate of the server's clock.
+//!
+//! A [`Server`] has the configuration, finds the current address, and collects what the connections learn about the
+//! server. [`ServerOffset`] estimates the server's clock, which the client needs to give each request a use-by.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -18,17 +21,18 @@ use crate::engine::StepError;
 pub(super) struct Server {
     pub(super) config: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
-    /// Tracked only if [`RedisConfig::learns_uptime`] is true.
+    /// The server's restarts. They are tracked only if [`RedisConfig::learns_uptime`] is true.
     pub(super) uptime: Uptime,
     pub(super) contention: Contention,
+    /// How long the last attempt to connect took, which decides the timeout of the next one.
     pub(super) connect_pace: ReplyPace,
     /// Notified when a connection for requests breaks. The masters of a cluster share it.
     pub(super) disconnections: Arc<Notify>,
     sentinels: Option<Arc<Sentinels>>,
-    /// Whether a key has been found on another server than the first key of a script.
+    /// Whether a proxy is known to spread the keys over several servers.
     is_spread: AtomicBool,
     round_trips: AtomicU64,
-    /// Counts the errors that showed the server to be a replica.
+    /// Counts the error replies that have shown the server to be a replica, and so no longer the master.
     demotions: AtomicU64,
 }
 
@@ -49,7 +53,7 @@ impl Server {
         }
     }
 
-    /// Returns `None` for a fixed address.
+    /// The client for the sentinels, or `None` if the server has a fixed address.
     pub(super) const fn sentinels(&self) -> Option<&Arc<Sentinels>> {
         self.sentinels.as_ref()
     }
@@ -71,7 +75,9 @@ impl Server {
         Moment::of(&*self.clock)
     }
 
-    /// Records that the server is now a replica. The signal connection then reconnects, and may reach the master.
+    /// Records that the server has replied as a replica.
+    ///
+    /// The signal connection notices this and reconnects, because a new connection may reach the master.
     pub(super) fn note_demotion(&self) {
         self.demotions.fetch_add(1, Ordering::Release);
     }
@@ -98,19 +104,21 @@ impl Server {
     }
 }
 
-/// The server's clock minus the local clock, in microseconds, as one connection estimates it.
+/// One connection's estimate of the server's clock minus the local clock, in microseconds.
 ///
-/// The server read its clock between the sending of a request and the arrival of the reply, so each reply bounds the
-/// offset. The estimate changes only if it is outside these bounds. A slow reply therefore never makes it worse.
+/// A reply contains the server's time. The server has read that time after the request was sent and before the reply
+/// arrived, so each reply gives a lower and an upper bound for the offset. The estimate changes only if it lies outside
+/// these bounds. A slow reply has wide bounds, so it never spoils a good estimate.
 pub(super) struct ServerOffset(AtomicI64);
 
 impl ServerOffset {
-    /// Assumes that the server read its clock halfway through the round trip.
+    /// Makes the first estimate. It assumes that the server read its clock halfway through the round trip.
     pub(super) fn new(server_time: u64, sent: Moment, received: Moment) -> Self {
         let (lowest, highest) = bounds(server_time, sent, received);
         Self(AtomicI64::new(lowest + (highest - lowest) / 2))
     }
 
+    /// Moves the estimate into the bounds that a reply gives, if it is outside them.
     pub(super) fn learn(&self, server_time: u64, sent: Moment, received: Moment) {
         let (lowest, highest) = bounds(server_time, sent, received);
         let current = self.0.load(Ordering::Relaxed);
@@ -120,7 +128,7 @@ impl ServerOffset {
         }
     }
 
-    /// The server's time at a moment, in microseconds since 1970.
+    /// Estimates the server's time at a local moment, in microseconds since 1970.
     pub(super) fn server_time(&self, at: Moment) -> u64 {
         microseconds(at)
             .saturating_add(self.0.load(Ordering::Relaxed))
@@ -129,6 +137,7 @@ impl ServerOffset {
     }
 }
 
+/// The lowest and the highest offset that agree with one reply.
 fn bounds(server_time: u64, sent: Moment, received: Moment) -> (i64, i64) {
     let server_time = i64::try_from(server_time).unwrap_or(i64::MAX);
     // The extra microsecond allows for truncated clock readings.

@@ -1,8 +1,13 @@
-//! The signal connection: keeps the server's subscriptions equal to the channels in use.
+//! The pub/sub connection, which receives the signals for all waiters of one engine.
 //!
-//! A task on the keeper's runtime compares the channels in use with the confirmed subscriptions, and sends the
-//! differences in one pipeline. Only this task marks a channel as live. The driver's task delivers messages directly
-//! to their channel. The connection carries nothing but subscriptions and pings.
+//! Waiters subscribe and unsubscribe in a [`SignalTable`], without any request. A task on the keeper's runtime then
+//! compares the channels in use with the subscriptions that the server has confirmed, and sends the differences in one
+//! pipeline. After a lost connection, it reconnects and subscribes to all channels again.
+//!
+//! A channel is *live* while the server has confirmed its subscription, and only this task sets that state. Messages do
+//! not pass through this task. The task of the `redis` crate (*the driver*) delivers them directly to their channel.
+//!
+//! The connection carries nothing but subscriptions and pings.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -26,7 +31,9 @@ use crate::engine::{Channel, SignalChange, SignalTable};
 /// The maximum number of subscription changes in one pipeline.
 const MAX_BATCH: usize = 500;
 
-/// Starts the subscriber task. It connects when the first channel is used, and ends when the table is dropped.
+/// Starts the subscriber task, and returns the table in which waiters subscribe.
+///
+/// The task connects when the first channel is used, and ends when the table is dropped.
 pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let (sender, changes) = mpsc::unbounded_channel();
     // Sending fails only after the keeper's runtime has shut down. The channel then never becomes live.
@@ -63,10 +70,12 @@ struct Subscriber {
 }
 
 impl Subscriber {
+    /// Connects whenever a channel is in use, and reconnects after a failure.
     async fn run(mut self, table: Weak<SignalTable>) {
         loop {
             self.apply_pending_changes();
-            // Each subscription keeps the table alive, so no channel is wanted once the table is dropped.
+            // If the table is dropped, this loop notices it and ends the task. No channel can be wanted then, because
+            // each subscription keeps the table alive.
             while self.wanted.is_empty() {
                 let Some(change) = self.changes.recv().await else {
                     return;
@@ -111,9 +120,10 @@ impl Subscriber {
         };
     }
 
-    /// Maintains the subscriptions of one connection. Returns `None` when it fails or the table is dropped.
+    /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
+    /// when the table is dropped.
     ///
-    /// `demotions` is the server's count of demotions from before the connection was opened.
+    /// `demotions` is the value of `Server::demotions` from before the connection was opened.
     async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
@@ -132,8 +142,8 @@ impl Subscriber {
                 change = self.changes.recv() => self.apply(change?),
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
-                    // A demoted server still replies and relays most messages, but the new master does not count its
-                    // subscribers.
+                    // Another connection has found that the server is now a replica. A replica still replies and relays
+                    // most messages, but the new master does not count its subscribers. So reconnect.
                     if demotions != self.server.demotions() {
                         return None;
                     }
@@ -157,7 +167,7 @@ impl Subscriber {
                 return true;
             }
             match (self.wanted.get(name), self.subscribed.contains(name)) {
-                // The channel is in use again before the client unsubscribed.
+                // The channel is in use again, and the client has not unsubscribed from it yet.
                 (Some(channel), true) => channel.set_live(true),
                 (Some(_), false) if self.refused.get(name).is_some_and(|(retry, _)| *retry > now) => {}
                 (Some(_), false) | (None, true) => batch.push(Arc::clone(name)),
@@ -239,7 +249,8 @@ impl PushState {
                     Message::parse(part(1).unwrap_or_default()).deliver(&table, name);
                 }
             }
-            // After an unsolicited unsubscription the driver matches all later replies to the wrong requests.
+            // The server has ended a subscription that the client did not ask to end. The driver takes this message for
+            // a reply, and would match all later replies to the wrong requests. So the connection must be replaced.
             PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe
                 if self.expected_unsubscribes.fetch_sub(1, Ordering::AcqRel) <= 0 =>
             {

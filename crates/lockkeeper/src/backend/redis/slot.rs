@@ -1,4 +1,8 @@
-//! Maps keys and steps to the 16384 slots of a cluster.
+//! Computes the cluster slot of a key or a step, and the name of each slot's clock key.
+//!
+//! A cluster divides all keys into 16,384 slots, and one script may use only the keys of one slot. A script that grants
+//! a lock also uses the *clock key*, from which the fencing tokens come. So on a cluster each slot needs its own clock
+//! key, with a hash tag that puts it into that slot.
 
 use std::sync::LazyLock;
 
@@ -15,7 +19,7 @@ pub(super) fn slot_of(key: &str) -> u16 {
     CHECKSUM.checksum(tag_of(key).as_bytes()) % SLOTS
 }
 
-/// What Redis hashes: the tag between the first `{` and the next `}`, or the whole key without a tag.
+/// The part of a key that Redis hashes: its hash tag, between the first `{` and the next `}`, or else the whole key.
 fn tag_of(key: &str) -> &str {
     key.split_once('{')
         .and_then(|(_, rest)| rest.split_once('}'))
@@ -24,10 +28,11 @@ fn tag_of(key: &str) -> &str {
         .unwrap_or(key)
 }
 
-/// For each slot, the first word of four lower-case letters that hashes to it, in alphabetical order.
+/// A hash tag for each slot: the alphabetically first word of four lower-case letters that hashes to that slot.
 static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
     let mut tags = vec![[0; 4]; SLOTS.into()];
-    // The words that start with these letters reach all slots.
+    // The words that start with `a` to `e` are enough to reach all slots. The loops run backwards, so that the first
+    // word of each slot is written last.
     for first in (b'a'..=b'e').rev() {
         for rest in (0..26_u16.pow(3)).rev() {
             let letter = |place: u16| b'a' + (rest / place % 26) as u8;
@@ -38,22 +43,22 @@ static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
     tags
 });
 
-/// The clock key of a prefix in the slot of `key`.
+/// The clock key for the names with `prefix`, in the same slot as `key`.
 pub(super) fn clock_key_beside(key: &str, prefix: &str) -> String {
     clock_key_in(slot_of(key), prefix)
 }
 
-/// The clock key of a prefix in a slot.
+/// The clock key for the names with `prefix`, in the given slot.
 pub(crate) fn clock_key_in(slot: u16, prefix: &str) -> String {
     clock_key_with(&String::from_utf8_lossy(&SLOT_TAGS[usize::from(slot)]), prefix)
 }
 
-/// The clock key of a prefix with this hash tag.
+/// The clock key for the names with `prefix`, with the given hash tag.
 pub(crate) fn clock_key_with(tag: &str, prefix: &str) -> String {
     ["lockkeeper_clock:{", tag, "}:", prefix].concat()
 }
 
-/// The slot of a step. The entries of a renewal share one, because each slot is a renewal group.
+/// The slot of a step. All holds of a renewal are in one slot, because the cluster engine groups renewals by slot.
 pub(super) fn slot_of_step(step: &Step) -> u16 {
     let name = match step {
         Step::Acquire(step) => &step.target.name,

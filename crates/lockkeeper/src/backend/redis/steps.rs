@@ -1,4 +1,12 @@
-//! Runs the script of an acquire, a release or an operation, and parses its reply. The object builds the call.
+//! Sends an acquire, a release or an operation once, on one connection, and parses its reply.
+//!
+//! The object's recipe builds the script call. This module adds what is the same for all objects:
+//!
+//! - It computes the request's use-by, and records the request before it is sent, so that it can be revoked.
+//! - It first tries the cheap requests for an uncontended mutex.
+//! - It sends `WAIT` after a write that replicas must confirm.
+//!
+//! `hedging.rs` calls these functions, and enforces the timeout. Renewals are in `renewal.rs`.
 
 use std::time::Duration;
 
@@ -21,7 +29,9 @@ use crate::engine::{
 };
 
 impl Window {
-    /// The window of a request whose caller stops waiting at `until`.
+    /// Computes the window of a request that is sent at `sent`.
+    ///
+    /// Its use-by is the estimated server time at `until`, when the caller stops waiting for the reply.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = u64::try_from(left.as_micros()).unwrap_or(0);
@@ -32,7 +42,7 @@ impl Window {
     }
 }
 
-/// Returns the current time, unless it is [too late](InFlightRequests::send_by) for another request.
+/// Returns the current time. Fails if it is [too late](InFlightRequests::send_by) to send another request of this step.
 fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<Moment, StepError> {
     let now = connection.server.now();
     if now > requests.send_by.get() {
@@ -41,6 +51,7 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
     Ok(now)
 }
 
+/// Performs an acquire. A grant that too few replicas confirm is an error, and is marked to be undone.
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
@@ -56,7 +67,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
         Err(_) => {}
     }
     let (answer, after) = result?;
-    // A refusal needs no confirmation.
+    // A busy reply grants nothing, so it needs no confirmation.
     if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
         && let Err(cause) = check_confirmed(&connection.server.config, after.first())
     {
@@ -66,6 +77,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     Ok(answer)
 }
 
+/// Runs the object's general acquire script. Also returns the replies to the `follow_ups`.
 async fn acquire_in_general(
     connection: &Connection,
     step: &Acquire,
@@ -95,22 +107,22 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
     })
 }
 
-/// The `WAIT` that follows a grant or renewal, if confirmation is configured.
+/// Builds the `WAIT` that follows a grant or a renewal. `None` if no replicas need to confirm.
 ///
-/// It times out after half of the response limit, and before `until`.
+/// Its timeout is half of the response timeout, and ends before `until` so that its reply can still arrive.
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
     (config.replicas > 0).then(|| {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = (config.options.response_timeout / 2).min(left - left / 8);
         // A timeout of 0 would wait forever.
-        let limit_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         let mut command = redis::cmd("WAIT");
-        command.arg(config.replicas).arg(limit_ms);
+        command.arg(config.replicas).arg(timeout_ms);
         command
     })
 }
 
-/// Checks that enough replicas confirmed. `reply` is the reply to [`wait_command`], if there was one.
+/// Checks that enough replicas have confirmed. `reply` is the reply to [`wait_command`], if one was sent.
 pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Result<(), Cause> {
     if let Some(Value::ServerError(error)) = reply {
         return Err(server_refused(config, error).cause);
@@ -140,7 +152,9 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
     run(connection, &call, connection.server.now(), &parse).await
 }
 
-/// How long after a release at `server_time` an earlier request may still run, which is until its use-by time.
+/// For how long an unanswered request of the owner id can still run, after a release that ran at `server_time`.
+///
+/// Such a request can run until its use-by. `None` if there is none, or if its use-by has passed.
 pub(super) fn open_for(step: &Release, server_time: u64) -> Option<Duration> {
     let use_by = step.unanswered.as_ref()?.open_until();
     use_by.checked_sub(server_time.max(1)).map(Duration::from_micros)
@@ -175,7 +189,9 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
     Ok(answer)
 }
 
-/// Whether the replicas must confirm an operation, as they confirm a grant. A lost mark would repeat its job.
+/// Whether replicas must confirm an operation as they confirm a grant.
+///
+/// Only the write of a job's mark needs that. If a failover lost the mark, the job would run again.
 pub(super) const fn needs_confirmation(step: &Operation) -> bool {
     matches!(step.action, Action::RaiseMark { .. })
 }
@@ -183,7 +199,7 @@ pub(super) const fn needs_confirmation(step: &Operation) -> bool {
 /// Parses a script's reply whose status is not an error. Returns `None` if it is malformed.
 type ReplyParser<'a> = dyn Fn(&ScriptReply<'_>) -> Option<Reply> + Sync + 'a;
 
-/// Runs one script and parses its reply.
+/// Runs one script and parses its reply. The server time in the reply updates the estimate of the server's clock.
 pub(super) async fn run(
     connection: &Connection,
     call: &ScriptCall,

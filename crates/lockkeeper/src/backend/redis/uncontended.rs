@@ -1,11 +1,14 @@
-//! The cheap requests for a mutex that nobody else wants.
+//! The cheap requests for a mutex that no other client wants.
 //!
-//! An acquire first runs a small script, and so does a release in the plain layout. On anything unusual that script
+//! Most locks are uncontended, and the general scripts spend much of their time on waiters that do not exist. So
+//! `steps.rs` first tries the requests here.
+//!
+//! An acquire runs a small script, and so does a release in the plain layout. In any unusual case that script
 //! *declines*: it leaves the lock as it is, and the general script follows.
 //!
-//! In Redisson's layout a release needs no script, because `HDEL` of the owner's fields compares and deletes at once.
-//! The same round trip wakes the subscribers, and looks for waiters that the holder does not know of. If there are any,
-//! the general script then serves them.
+//! In Redisson's layout, a release needs no script. The owner id is a field of the lock's hash, so `HDEL` checks the
+//! owner and releases in one command. The same round trip wakes the subscribers, and looks for waiters that the holder
+//! does not know of. If there are any, the general script then serves them.
 
 use redis::Value;
 
@@ -18,7 +21,7 @@ use crate::base::clock::Moment;
 use crate::engine::{Acquire, Acquired, Answer, PLAIN_MUTEX, Release, Released, Reply, StepError};
 use crate::error::Effect;
 
-/// Runs the small script of an acquire. Returns `None` if the general script must follow.
+/// Tries an acquire with the small script. Returns `None` if the general script must follow.
 pub(super) async fn acquire(
     connection: &Connection,
     step: &Acquire,
@@ -26,7 +29,8 @@ pub(super) async fn acquire(
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
-    // A declined request would wait for the replicas too. A retry would be declined because of its own grant.
+    // With replicas, each request is followed by `WAIT`, so even a declined one would have to wait for them. And a
+    // retry may find the lock held by its own first request, which the small script would decline.
     let replicas = connection.server.config.replicas;
     let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_unanswered();
     if !is_worth_trying || step.lease == 0 || contention.affects_acquire(name, sent) {
@@ -38,6 +42,7 @@ pub(super) async fn acquire(
     let (reply, _) = connection.evaluate(script, &command, &Vec::new).await?;
     let now = connection.server.now();
     match reply {
+        // The script has declined: with 0 because of this name, and with -1 for a reason that may concern all names.
         Value::Int(0) => contention.note(name, now),
         Value::Int(-1) => contention.note_for_all_acquires(now),
         _ => {
@@ -52,10 +57,10 @@ pub(super) async fn acquire(
 
 /// Releases a hold that seems to have no waiters. Returns `None` if the general script must follow.
 ///
-/// The answer has no server time, which only the revocation of unanswered requests needs.
+/// The result has no server time. Only the revocation of unanswered requests needs that, and it never takes this path.
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
     let (server, sent) = (&connection.server, connection.server.now());
-    // `ASKING` admits only the next command.
+    // While a slot migrates, each command needs its own `ASKING`, so a pipeline of several commands would not work.
     if !step.may_skip_general_script()
         || server.config.asking
         || server.contention.affects_release(&step.target.name, sent)
@@ -71,14 +76,15 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     Ok(receivers.map(|receivers| Answer::new(Reply::Released(Released::Freed { receivers }), sent, 0)))
 }
 
-/// Releases a mutex in Redisson's layout. Returns the number of receivers, or `None` if it did not end the hold.
+/// Releases a mutex in Redisson's layout without a script. Returns the number of receivers, or `None` if no hold ended.
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
     let commands = mutex::native_release(step, connection.server.config.sharded);
     let replies = connection.send_all(&commands).await?;
     let (receivers, keys_of_waiters) = match &replies[..] {
         [Value::Int(1..), receivers, keys_of_waiters] => (number(receivers).unwrap_or(0), keys_of_waiters),
         [Value::ServerError(error), ..] if error.code() != "WRONGTYPE" => {
-            // A proxy may have lost the reply. The general script would then report the hold as gone.
+            // The error may come from a proxy that has lost the reply to a successful `HDEL`. The general script would
+            // then wrongly report that the hold was gone. So it follows only if the error had no effect.
             let error = server_refused(&connection.server.config, error);
             return if error.effect == Effect::None {
                 Ok(None)
@@ -98,9 +104,9 @@ async fn release_natively(connection: &Connection, step: &Release) -> Result<Opt
     ))
 }
 
-/// Hands a freed lock off or wakes its waiters, and returns the number of receivers.
+/// Hands a released lock off or wakes its waiters, and returns the number of receivers.
 ///
-/// The hold has ended, so an error is not the caller's. The waiters then rely on their timers.
+/// An error is ignored, because the caller's release has already succeeded. The waiters then rely on their timers.
 async fn serve_waiters(connection: &Connection, step: &Release) -> Option<u64> {
     let (script, command) = mutex::serve_waiters_call(step);
     let (reply, _) = connection.evaluate(script, &command, &Vec::new).await.ok()?;

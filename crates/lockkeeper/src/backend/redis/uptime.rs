@@ -1,4 +1,8 @@
-//! Tracks a server's uptime, because a restarted server may have lost its locks.
+//! Tracks the restarts and the uptime of a quorum's node.
+//!
+//! A node that has restarted may have lost its locks, and would then grant them a second time. So the quorum ignores
+//! its grants until it has been up for longer than any lease. The handshake of each new connection reads `INFO server`,
+//! and records here which *run* of the server process it has reached, and for how long that has been up.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,12 +17,15 @@ use crate::engine::StepError;
 /// One run of a server process, from its start to its exit.
 #[derive(Clone)]
 pub(crate) struct ServerRun {
+    /// The server's `run_id`, which changes with each restart.
     pub(crate) id: Arc<str>,
     /// How many runs this client has seen, including this one.
     pub(crate) number: u64,
     /// A lower bound of the uptime at `first_seen`.
     uptime: Duration,
+    /// When the client first connected to this run.
     first_seen: Moment,
+    /// When the client last connected to this run.
     last_seen: Moment,
 }
 
@@ -29,9 +36,9 @@ impl ServerRun {
     }
 }
 
-/// The current run of one server.
+/// The current run of one server, or the error that prevents the client from knowing it.
 ///
-/// Each new connection updates it. That is enough, because a restart closes all connections.
+/// Each new connection updates it. That is enough to notice every restart, because a restart closes all connections.
 #[derive(Default)]
 pub(crate) struct Uptime(Mutex<Option<Result<ServerRun, StepError>>>);
 
@@ -48,11 +55,11 @@ impl Uptime {
         let reported = reported.and_then(|info| parse(info, now).ok_or_else(incomplete));
         let mut known = lock(&self.0);
         *known = Some(reported.map(|new| match known.take() {
-            // The same process. Its new uptime is ignored, because its clock may have been changed.
+            // The server has not restarted. Its reported uptime is ignored, because its clock may have been changed.
             Some(Ok(old)) if old.id == new.id => ServerRun { last_seen: now, ..old },
             Some(Ok(old)) => ServerRun {
                 number: old.number + 1,
-                // The new process started after the old one was last seen.
+                // The new run started after the old one was last seen, whatever uptime it reports.
                 uptime: new.uptime.min(now.since(old.last_seen)),
                 ..new
             },
@@ -66,7 +73,7 @@ fn parse(info: &Value, now: Moment) -> Option<ServerRun> {
     Some(ServerRun {
         id: info_field(info, "run_id")?.into(),
         number: 1,
-        // The server subtracts whole seconds, so it may report up to one second too much.
+        // The server computes its uptime from two times in whole seconds, so it may report up to one second too much.
         uptime: Duration::from_secs(seconds.saturating_sub(1)),
         first_seen: now,
         last_seen: now,

@@ -1,8 +1,17 @@
-//! The barrier: a record with the round and its number of arrivals, and one entry for each participant.
+//! The barrier on a store with sessions. The record writer (`operation/`) calls this module to apply operations to a
+//! draft.
 //!
-//! The owner id of an entry ends with its round. A round with fewer entries than arrivals has lost a participant, and
-//! is broken. Each participant keeps its entry until it has read how its round ended. Rounds are numbered by the
-//! versions of the record, so they also rise after it was deleted.
+//! A barrier is stored as a record with the current round and its number of arrivals, and one entry for each waiting
+//! participant. The owner id of such an entry ends with `:<round>`.
+//!
+//! When a participant crashes, its entry ends with its session. The round then has fewer entries than arrivals, which
+//! tells the others that it is *broken*. A live participant keeps its entry until it has read how its round ended,
+//! because the entry keeps the record from being deleted.
+//!
+//! The number of a new round comes from the record's version. So rounds keep rising even after the record was deleted.
+//!
+//! A barrier is *vacant* if it is not broken and has no participants. If the barrier has an action, the last
+//! participant to arrive is *acting*: it runs the action, and then opens the round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +29,23 @@ use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, Inspection, Operation, Outcome, ParticipantState, StepError,
 };
 
-/// The TTL of an intact barrier without participants. It is short because ZooKeeper limits the nodes of a session.
+/// The TTL of a vacant barrier's record.
+///
+/// It is short because that record is tied to a session, and ZooKeeper limits how many nodes a session may have.
 const VACANT_TTL: Duration = Duration::from_secs(60);
 
 /// The current round of a barrier.
 struct CurrentRound {
     barrier: BarrierRecord,
     arrived: u64,
-    /// Whether the entry of a participant is gone, which the record does not say yet.
+    /// Whether a participant's entry is gone, while the record does not yet say that the round is broken.
     has_lost_participant: bool,
-    /// Whether the draft has started this round. One write has only one number for a new round.
+    /// Whether the draft has started this round, which is thus not stored yet. The round's number comes from the
+    /// record's version, so one write can start only one round. Further arrivals wait for the next draft.
     is_new: bool,
 }
 
+/// Applies operations to the draft of a barrier, and returns the outcome of each.
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Result<Vec<DraftOutcome>, StepError> {
     let Some(mut record) = draft.record.take() else {
         return Ok(operations.iter().map(|operation| create(draft, operation)).collect());
@@ -43,6 +56,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     let outcomes = outcomes.collect();
 
     let is_vacant = round.arrived == 0 && !round.barrier.broken && !draft.has_participants();
+    // While local participants wait, the TTL is refreshed once half of it has passed.
     let is_ageing = record.time_left(draft.now) < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
     let has_changed = before != (round.barrier.fields(), round.arrived) || is_vacant != record.has("vacant");
     if has_changed || (is_ageing && !is_vacant && !draft.waiters.seats.is_empty()) {
@@ -60,18 +74,23 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     Ok(outcomes)
 }
 
-/// Ties the record to this keeper's session, because no caller depends on it any more.
+/// Marks the record as vacant, and ties it to this keeper's session. No caller depends on the record any more, so it
+/// may disappear with that session.
 fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
     record.set("vacant", 1);
     record.expire_after(VACANT_TTL, draft.now);
     draft.is_ephemeral = true;
 }
 
-/// Applies an operation to a barrier that does not exist. A new record is stored first, to number its round.
+/// Applies an operation to a barrier that has no record.
+///
+/// An arrival or a reset only creates the record, and runs again after that is stored. It needs the record's version,
+/// which becomes the number of the first round.
 fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
     let seats = &mut draft.waiters.seats;
-    // An arrival in doubt keeps its seat, because it needs a record in which to store the break.
+    // An arrival whose outcome is unknown must break the barrier (see `end_doubt`), and needs a record in which to
+    // store the break. So it keeps its seat until the record exists.
     let is_in_doubt = seats.get(participant).is_some_and(|local| local.entry.is_none());
     let must_break = is_in_doubt && !matches!(action, BarrierAction::Leave { .. });
     let had_seat = !must_break && seats.remove(participant).is_some();
@@ -119,7 +138,8 @@ impl CurrentRound {
 
     fn apply(&mut self, draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
-        // The break must be stored before it is reported, because another client may be about to open the round.
+        // Store the break instead of only reporting it. Another client may not have seen the loss, and may be about to
+        // open the round. The compare-and-set lets only one of the two outcomes happen.
         if self.has_lost_participant && action != BarrierAction::Query {
             self.break_round();
         }
@@ -147,6 +167,7 @@ impl CurrentRound {
         Ok(Some(Outcome::ParticipantState(state)))
     }
 
+    /// Applies the arrival of a new participant. `acts` says whether it runs an action if it is the last to arrive.
     fn arrive(&mut self, draft: &mut RecordDraft<'_>, step: &Operation, parties: u64, acts: bool) -> ParticipantState {
         if self.barrier.parties != parties {
             return ParticipantState::OtherParties(self.barrier.parties);
@@ -197,10 +218,12 @@ impl CurrentRound {
         })
     }
 
-    /// Ends a participant whose arrival may or may not have been stored.
+    /// Ends the wait of a participant whose arrival may or may not have been stored. It is always told that the round
+    /// broke.
     ///
-    /// The others must not wait for a participant that is told of a break. So it also breaks a later round, if its own
-    /// has opened or is unknown. One that leaves breaks only its own.
+    /// That participant will not come back, so the others must not keep waiting for it. The current round is therefore
+    /// broken, even if the participant's own round has opened or is unknown. There are two exceptions. Nothing changes
+    /// if its own round has already broken, and a participant that is leaving breaks only its own round.
     fn end_doubt(&mut self, action: BarrierAction, seat: BarrierSeat) -> ParticipantState {
         let has_broken = self.barrier.broken || self.barrier.broken_rounds.contains(&seat.round);
         if !has_broken && (seat.round == self.barrier.round || !matches!(action, BarrierAction::Leave { .. })) {
@@ -220,13 +243,17 @@ impl CurrentRound {
         self.dismiss(false);
     }
 
+    /// Clears the arrivals of a round that has ended, and records whether the barrier is broken afterwards.
     fn dismiss(&mut self, broken: bool) {
         (self.barrier.broken, self.barrier.acting) = (broken, None);
         (self.arrived, self.has_lost_participant) = (0, false);
     }
 }
 
-/// Records an arrival that may or may not have been stored. One that was to get no seat is simply repeated.
+/// Records an arrival that may or may not have been stored, because both its reply and its session were lost.
+///
+/// `state` is the outcome that the write would have had. If that outcome has no seat, the arrival has changed nothing,
+/// and its retry simply runs it again.
 pub(super) fn doubt_arrival(waiters: &mut LocalWaiters, arrival: &Operation, state: ParticipantState) {
     use ParticipantState::{Acting, Opened, Waiting};
     if let Waiting { seat, .. } | Acting(seat) | Opened(seat) = state {
@@ -236,7 +263,7 @@ pub(super) fn doubt_arrival(waiters: &mut LocalWaiters, arrival: &Operation, sta
     }
 }
 
-/// Whether the state is the last one that its participant gets.
+/// Whether this state ends the participant's wait.
 pub(super) const fn has_ended(state: ParticipantState) -> bool {
     use ParticipantState::{Broken, Left, Opened};
     matches!(state, Opened(_) | Broken | Left)
@@ -247,6 +274,7 @@ fn participants(snapshot: &Snapshot, round: u64) -> impl Iterator<Item = &Entry>
     entries.filter(move |entry| entry.owner.as_str().ends_with(&suffix))
 }
 
+/// Adds the barrier's counts and waiting participants to an inspection.
 pub(super) fn inspect(record: &RecordFields, snapshot: &Snapshot, found: &mut Inspection) -> Result<(), StepError> {
     let round = CurrentRound::of(record, snapshot)?;
     let state = round.state();

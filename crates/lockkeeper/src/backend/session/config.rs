@@ -1,4 +1,7 @@
-//! The connection settings of the stores with sessions.
+//! The connection settings that etcd, ZooKeeper and PostgreSQL have in common.
+//!
+//! `url.rs` parses them from the URLs of etcd and ZooKeeper, and `postgres/config/` from a PostgreSQL URL. A *member*
+//! is one of the servers that the URL lists.
 
 #[cfg(feature = "zookeeper")]
 use std::time::Duration;
@@ -24,7 +27,7 @@ pub(crate) struct SessionConfig {
 }
 
 impl SessionConfig {
-    /// Leaves the settings of single stores at their defaults.
+    /// Creates the settings, with defaults for the fields that only some of the stores use.
     pub(super) const fn new(members: Vec<(String, u16)>, options: ConnectOptions) -> Self {
         Self {
             members,
@@ -38,7 +41,7 @@ impl SessionConfig {
         }
     }
 
-    /// Checks the settings after the builder has added its credentials.
+    /// Validates the settings. It runs after the keeper's builder has added its credentials to those of the URL.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let ConnectOptions { login, credentials, .. } = &self.options;
         if login.password.is_some() && login.user.is_none() && credentials.is_none() {

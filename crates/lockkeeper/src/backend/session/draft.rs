@@ -1,4 +1,8 @@
-//! The next state of a name, which a batch of operations computes without a request.
+//! A working copy of the state of a semaphore, a latch or a barrier, to which operations are applied in memory.
+//!
+//! The record writer (`operation/`) reads a snapshot of the name and makes a *draft* from it. It applies a batch of
+//! operations to the draft, and then stores the result with one compare-and-set. If another process has changed the
+//! record in the meantime, the writer discards the draft and starts again.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -10,19 +14,23 @@ use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
 use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
 
-/// The result of an operation on a draft. `None` repeats the operation once the draft is stored.
+/// The result of an operation on a draft. `Ok(None)` means that the operation has no outcome yet, and must run again
+/// after the draft has been stored.
 pub(super) type DraftOutcome = Result<Option<Outcome>, StepError>;
 
+/// The next state of a name, while a batch of operations changes it.
 pub(super) struct RecordDraft<'a> {
+    /// The state on the servers from which the draft started.
     pub(super) snapshot: &'a Snapshot,
-    /// The Unix time.
+    /// The current time, since the Unix epoch.
     pub(super) now: Duration,
-    /// The record in the snapshot.
+    /// The record as it is in the snapshot.
     pub(super) stored: Option<RecordFields>,
+    /// The record after the operations so far. `None` means that the name is to have no record.
     pub(super) record: Option<RecordFields>,
     /// Whether the new record ends with this keeper's session.
     pub(super) is_ephemeral: bool,
-    /// The participants to add.
+    /// The owner ids of the participants' entries that the write will add.
     pub(super) joining: Vec<Owner>,
     pub(super) waiters: LocalWaiters,
 }
@@ -34,18 +42,20 @@ pub(super) struct LocalWaiters {
     pub(super) seats: HashMap<Owner, LocalSeat>,
     /// Whether a caller is subscribed to the name.
     pub(super) is_watched: bool,
-    /// The entry that all waiters of a latch share.
+    /// The owner id of the one entry that all local waiters of a latch share.
     pub(super) latch_entry: Option<Owner>,
-    /// How the latch last ended, and its last version before that.
+    /// How the latch last ended (opened or removed), and the version that its record had just before.
     pub(super) latch_end: Option<(i64, u64)>,
 }
 
+/// A local participant that has arrived at a barrier. Its *seat* is its round and its arrival index.
 #[derive(Clone)]
 pub(super) struct LocalSeat {
     pub(super) seat: BarrierSeat,
-    /// `None` if it is unknown whether the arrival was stored, because its reply was lost with its session.
+    /// The owner id of the participant's entry. `None` if it is unknown whether the arrival was stored, because both
+    /// the reply and the session were lost.
     pub(super) entry: Option<Owner>,
-    /// Lives as long as the participant can send steps.
+    /// Detects that the caller has gone: the target of this reference lives as long as the participant can send steps.
     pub(super) caller: Weak<InFlightRequests>,
 }
 
@@ -71,7 +81,7 @@ impl<'a> RecordDraft<'a> {
         })
     }
 
-    /// The version of the stored record, or 0. The draft gets a higher one.
+    /// The version of the stored record, or 0 if there is none. Storing the draft gives the record a higher version.
     pub(super) fn version(&self) -> u64 {
         self.snapshot.record.as_ref().map_or(0, |record| record.version)
     }
@@ -80,9 +90,11 @@ impl<'a> RecordDraft<'a> {
         !self.joining.is_empty() || self.snapshot.with_role(Role::Participant).next().is_some()
     }
 
-    /// The change that stores the draft, if it differs from the snapshot.
+    /// The change that stores the draft, or `None` if the draft does not differ from the snapshot.
     ///
-    /// A new participant always rewrites the record, so that no client deletes it without having seen the participant.
+    /// Adding a participant always rewrites the record too, even with the same text. The new version makes the
+    /// compare-and-set of other clients fail, so none of them can delete the record without having seen the
+    /// participant.
     pub(super) fn change(&self) -> Option<NameChange> {
         let entry = |owner| NewEntry::new(owner, Role::Participant);
         (self.record != self.stored || !self.joining.is_empty()).then(|| NameChange {

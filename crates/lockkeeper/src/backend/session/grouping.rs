@@ -1,22 +1,25 @@
-//! Lets concurrent calls share a request, which the servers store with one disk write.
+//! A queue that lets concurrent calls share one request, which the servers can store with one disk write.
 //!
-//! A limited number of *senders* have one request in flight each. The calls that arrive meanwhile wait, and leave as a
-//! *group* with the next free sender. So a lone call never waits, and groups grow with the load. Each user of this
-//! module says which calls may share a request, and runs the senders' tasks.
+//! A *sender* is a task with one request in flight, and the number of senders is limited. A call that arrives while all
+//! senders are occupied waits in the queue. The next free sender takes several waiting calls as one *group*, and sends
+//! them together. So a lone call never waits, and the groups grow with the load.
+//!
+//! This module only keeps the queue and counts the senders. Its users (`etcd/group.rs`, `postgres/calls.rs` and
+//! `permit_group.rs`) spawn the senders' tasks, and implement `Group` to say which calls may share a request.
 
 use std::collections::VecDeque;
 
-/// How many calls a group passes at most. It bounds the work for each request.
+/// How many waiting calls `fill` may skip for one group. This bounds the work for each request.
 const MAX_PASSED: usize = 1_024;
 
 /// The calls of one request.
 pub(super) trait Group {
     type Call;
 
-    /// An empty group must have room for any call.
+    /// Whether the call can join this group. An empty group must have room for any call.
     fn has_room_for(&self, call: &Self::Call) -> bool;
 
-    /// Whether later calls may join the group, although it has no room for this one.
+    /// Whether a call for which the group has no room may be skipped, so that later calls can still join.
     fn may_pass(&self, _call: &Self::Call) -> bool {
         false
     }
@@ -39,7 +42,7 @@ impl<C> Grouping<C> {
         }
     }
 
-    /// Adds a call. Returns true if there were fewer than `max_senders`, and the caller must start another.
+    /// Adds a call. Returns true if the caller must start a new sender, because there were fewer than `max_senders`.
     pub(super) fn push(&mut self, call: C, max_senders: usize) -> bool {
         self.waiting.push_back(call);
         let needs_sender = self.senders < max_senders;
@@ -47,7 +50,7 @@ impl<C> Grouping<C> {
         needs_sender
     }
 
-    /// Moves the oldest calls into a group, in order, up to the first that it can neither take nor pass.
+    /// Moves the oldest calls into a group, in order. It stops at the first call that neither fits nor may be skipped.
     pub(super) fn fill<G: Group<Call = C>>(&mut self, mut group: G) -> G {
         let mut passed = 0;
         while let Some(next) = self.waiting.get(passed) {
@@ -62,7 +65,8 @@ impl<C> Grouping<C> {
         group
     }
 
-    /// Whether a sender that has its reply sends another group. Otherwise it must end.
+    /// Decides whether a free sender takes another group. If this returns false, the sender is no longer counted and
+    /// must end.
     pub(super) fn keeps_sender(&mut self, max_senders: usize) -> bool {
         let is_needed = !self.waiting.is_empty() && self.senders <= max_senders;
         self.senders -= usize::from(!is_needed);

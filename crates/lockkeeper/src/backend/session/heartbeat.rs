@@ -1,4 +1,7 @@
-//! Keeps a session alive, and closes it when it is idle or lost.
+//! The background work of an open session: sending heartbeats, and closing the session when it is idle or lost.
+//!
+//! The session pool (`pool.rs`) runs `maintain` for each session. A session is *lost* when the servers report that it
+//! has ended, or when its `SessionProof` runs out because no heartbeat has succeeded in time.
 
 use tokio::time::{sleep, timeout};
 
@@ -10,15 +13,20 @@ use crate::base::clock::Moment;
 use crate::base::timeouts::Backoff;
 use crate::engine::SessionProof;
 
-/// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
+/// How many heartbeats are sent within one session timeout.
+///
+/// On ZooKeeper, a heartbeat proves only the one before it. With six, the proof is at most a third of the timeout old.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
 impl SessionEngine {
-    /// The proof counts from before the login. After a slow one, the first heartbeat would come too late for a hold.
+    /// Sends heartbeats right after a session has opened, if opening has used up half of its timeout.
+    ///
+    /// The first proof counts from before the login. After a slow login, the first holds would otherwise reach their
+    /// deadlines before the first regular heartbeat.
     pub(super) async fn refresh_after_opening(&self, session: &dyn Session) {
         let proof = session.proof();
         let is_old = || proof.since().plus(proof.timeout / 2) < self.now();
-        // On ZooKeeper it takes two.
+        // This is a loop because ZooKeeper needs two heartbeats to renew the proof.
         let refreshing = async { while is_old() && session.heartbeat().await.is_ok() {} };
         drop(timeout(proof.timeout / 2, refreshing).await);
     }
@@ -37,8 +45,9 @@ impl SessionEngine {
             }
             never = self.undo_restores(session) => match never {},
         }
-        // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
-        // on etcd is lost with any one of its leases.
+        // Close even a lost session, because the servers may still have its entries, which block other callers. A new
+        // leader restarts the timeouts of all sessions. And on etcd, a session may have several leases, and counts as
+        // lost as soon as one of them has expired.
         let mut backoff = Backoff::new();
         let give_up = self.now().plus(session.proof().timeout);
         while self.now() < give_up && session.close().await.is_err() {
@@ -46,7 +55,7 @@ impl SessionEngine {
         }
     }
 
-    /// Returns once the session is idle and has left the pool. Until then, it sweeps whenever that is due.
+    /// Waits until the session is idle, and takes it out of the pool. Meanwhile it runs a sweep whenever one is due.
     async fn retire_when_idle(&self, slot: &SessionSlot, session: &dyn Session) {
         let is_idle = || slot.closes_in(self.now()).is_zero();
         let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
@@ -58,7 +67,10 @@ impl SessionEngine {
         }
     }
 
-    /// Whether the session is still proven. If not, it never is again, because its entries are no longer looked after.
+    /// Whether the session's proof is still valid.
+    ///
+    /// Once the proof has run out, this function abandons it, so that no late reply can extend it. The session must
+    /// stay lost, because its contenders stop looking after their entries.
     pub(super) fn is_alive(&self, session: &dyn Session) -> bool {
         let has_lapsed = session.proof().time_left(self.now()).is_zero();
         if has_lapsed {

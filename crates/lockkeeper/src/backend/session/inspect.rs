@@ -1,4 +1,7 @@
-//! The operator's steps: inspecting a name, finding a holder's process, and releasing by force.
+//! The steps for operators: inspecting a name, finding the process of a holder, and releasing a lock by force.
+//!
+//! These steps work directly on a snapshot of the name, and need no contender. This file also stores the description of
+//! this process (host, pid and program), which other keepers read when they inspect its locks.
 
 use std::sync::Arc;
 
@@ -29,7 +32,8 @@ impl SessionEngine {
         Ok(found.with_mark(mark_in(&marks)))
     }
 
-    /// Ends the holds of `owner`, or all holds. Returns whether there was one.
+    /// Removes the entries with which `owner` holds the object. Without an owner, it removes those of all holders. For
+    /// a read-write lock, that means the holders on the target's side. Returns whether it removed any.
     pub(super) async fn force_release(
         self: &Arc<Self>,
         target: &Target,
@@ -51,7 +55,8 @@ impl SessionEngine {
         Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
     }
 
-    /// Stores the description of this process, which then lasts as long as the session's holds.
+    /// Stores the description of this process as an entry of the session, so that it lasts as long as the session's
+    /// holds.
     pub(super) async fn record_process(&self, session: &dyn Session) {
         let Some(id) = self.recorded_process else { return };
         let Process { host, pid, .. } = Process::current();
@@ -66,7 +71,7 @@ impl SessionEngine {
     }
 }
 
-/// How a mutex would be refused. `None` if no entry is in its way.
+/// The busy reply that an acquire of this mutex would get. `None` if the name has no entries.
 pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     let mut entries = snapshot.entries.iter().peekable();
     let turn = Some(entries.peek()?.position.cast_unsigned());
@@ -74,7 +79,7 @@ pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     Some(Occupied { busy, turn })
 }
 
-/// Inspects the entries together with the record. Fails if that is malformed.
+/// Builds an inspection from the entries and the record. Fails if the record is malformed.
 fn inspect_record(snapshot: &Snapshot) -> Result<Inspection, StepError> {
     let (record, mut found) = (RecordFields::of(snapshot)?, inspect_entries(snapshot));
     found.kind = record.as_ref().map(|record| record.kind).or(found.kind);
@@ -87,6 +92,7 @@ fn inspect_record(snapshot: &Snapshot) -> Result<Inspection, StepError> {
     Ok(found)
 }
 
+/// Sorts the entries into holders and waiters.
 fn inspect_entries(snapshot: &Snapshot) -> Inspection {
     let mut found = Inspection {
         kind: snapshot.entries.first().map(|first| first.role.kind()),
@@ -115,6 +121,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
     found
 }
 
+/// Reads the description that the process `id` has stored with `record_process`.
 pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Result<ProcessList, StepError> {
     let parse = |entry: &Entry| {
         let mut words = entry.text.as_ref()?.split(' ');
@@ -125,6 +132,7 @@ pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Resu
     Ok(snapshot.entries.iter().find_map(parse).unwrap_or_default())
 }
 
+/// The name under which a process stores its description.
 fn record_name(id: ProcessId) -> Name {
     Name::new(&format!("lockkeeper_process:{id}")).expect("the name is short and has no braces")
 }

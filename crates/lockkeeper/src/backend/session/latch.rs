@@ -1,6 +1,11 @@
-//! The latch: a record with the count, and one entry for each process that waits.
+//! The latch on a store with sessions. The record writer (`operation/`) calls this module to apply operations to a
+//! draft.
 //!
-//! A latch that ends is deleted as soon as it has no entries. Until then, its record says how it ended.
+//! A latch is stored as a record with the count, and one entry for each process that has waiters.
+//!
+//! A latch *ends* when it is opened or removed, and the waiters must learn which of the two has happened. So the record
+//! stays, with the count 0, for as long as any process still has its entry. Its field `end` says how the latch ended,
+//! and `end_after` is the version that the record had just before. The last process to leave deletes the record.
 
 use std::time::Duration;
 
@@ -10,6 +15,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::engine::{Action, Inspection, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError};
 
+/// Applies operations to the draft of a latch, and returns the outcome of each.
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
     remember_end(draft);
     let outcomes = operations.iter().map(|operation| apply(draft, operation)).collect();
@@ -43,7 +49,8 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
             1
         }
         Action::Count => count,
-        // A waiter needs the version of the state that it sees.
+        // The reply has the version of the state that the waiter has seen. A changed draft has no version until it is
+        // stored, so the waiter runs again after that.
         Action::AwaitLatch { .. } if draft.record != draft.stored => return Ok(None),
         Action::AwaitLatch { since } => {
             return Ok(Some(Outcome::Latch {
@@ -56,7 +63,10 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     })))
 }
 
-/// Returns the count, or how the latch ended after the waiter saw its version `since`.
+/// Applies a waiter's step, and adds the entry of this process if it is missing.
+///
+/// `since` is the version at which the waiter last saw the latch closed, or 0 at its first step. Returns how the latch
+/// has ended since then, such as `LATCH_OPENED`, or else the current count.
 fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> Result<i64, StepError> {
     if since > 0 {
         if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
@@ -77,6 +87,7 @@ fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> 
     Ok(count)
 }
 
+/// Ends the latch. `how` is `LATCH_OPENED` or `LATCH_REMOVED`.
 fn end(draft: &mut RecordDraft<'_>, how: i64) {
     let (version, now, record) = (draft.version(), draft.now, record(draft));
     record.set("count", 0);
@@ -86,7 +97,7 @@ fn end(draft: &mut RecordDraft<'_>, how: i64) {
     remember_end(draft);
 }
 
-/// Copies the last end from the record, for local waiters that ask after it is deleted.
+/// Remembers how the latch last ended, for local waiters whose next step comes after the record has been deleted.
 fn remember_end(draft: &mut RecordDraft<'_>) {
     if let Some(record) = &draft.record
         && let (Ok(how), Ok(after)) = (record.get("end"), record.get("end_after"))
@@ -104,6 +115,7 @@ fn count_of(record: Option<&RecordFields>) -> Result<i64, StepError> {
     record.map_or(Ok(0), |record| record.get::<u32>("count").map(i64::from))
 }
 
+/// Adds the count to an inspection. A latch that has ended is reported as an unused name.
 pub(super) fn inspect(record: &RecordFields, found: &mut Inspection) -> Result<(), StepError> {
     match count_of(Some(record))? {
         0 => *found = Inspection::default(),

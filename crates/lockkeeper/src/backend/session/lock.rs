@@ -1,6 +1,8 @@
-//! Acquires a lock: add an entry to the queue, and wait until no entry ahead of it is in the way.
+//! How a contender acquires a mutex, a read-write lock or the leadership of an election.
 //!
-//! Mutexes, read-write locks and elections all work like this.
+//! The contender adds an entry to the name's queue, and reads the queue in the same transaction. The entries ahead that
+//! conflict with its own are its *blockers*. Without blockers, it holds the lock. Otherwise it watches the last
+//! blocker, or removes its entry again if the caller will not wait.
 
 use std::sync::Arc;
 
@@ -11,10 +13,10 @@ use super::store::{NameChange, NewEntry};
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Cause, Release, StepError};
 
-/// The most transactions for one step. It takes lost races to need more than three.
+/// The most transactions for one acquire step. More than three are needed only after lost races with other clients.
 const MAX_ROUNDS: usize = 8;
 
-/// The pause after that many transactions, in milliseconds.
+/// How long a waiter pauses before it retries, after a step has used up its transactions. In milliseconds.
 const PAUSE_AFTER_ROUNDS_MS: u64 = 10;
 
 impl Contender {
@@ -23,6 +25,7 @@ impl Contender {
         let (owner, mut is_queued) = (self.step.owner.clone(), self.is_queued());
         for _ in 0..MAX_ROUNDS {
             let (_, snapshot) = self.commit(&self.change(!is_queued)).await?;
+            // The name still has the expired record of another kind of object. Delete that record, and start again.
             if record::has_expired(&snapshot, self.session.unix_time()) {
                 self.leave().await?;
                 record::purge(&*self.session, snapshot).await?;
@@ -35,6 +38,7 @@ impl Contender {
             if let ([], [entry]) = (&blockers[..], &self.entries[..]) {
                 return Ok(self.holding(entry, &snapshot));
             }
+            // An owner id needs only one entry in the queue, so remove any others.
             let is_surplus = |entry: &&Entry| own.is_none_or(|own| own.key != entry.key);
             self.remove(self.entries.iter().filter(is_surplus).cloned().collect())
                 .await?;
@@ -46,7 +50,8 @@ impl Contender {
             }
             if let Some(own) = own {
                 self.watch = Some(self.session.watch(&snapshot, vec![last.clone(), own.clone()]));
-                // A blocker with another role may be replaced, as in a downgrade.
+                // The removal of the only blocker grants the lock, if that blocker is a mutex or a candidate. A reader
+                // or a writer may be replaced by another entry at the same position, as in a downgrade.
                 let is_next = blockers.len() == 1 && matches!(last.role, Role::Mutex | Role::Candidate);
                 return Ok(Standing::Waiting { busy, is_next });
             }
@@ -64,10 +69,14 @@ impl Contender {
         .await
     }
 
-    /// Upgrades or downgrades the hold of `from`. The new entry takes the same position before the old one is removed.
+    /// Upgrades a read hold to a write hold, or downgrades a write hold. `from` is the owner id of the existing hold.
     ///
-    /// An upgrade is refused if there is any other reader, even one that waits. A new reader either appears in the
-    /// second snapshot, or finds the writer ahead of it.
+    /// The new entry is added at the position of the old one, and only then is the old one removed. So no waiter can
+    /// get the lock in between.
+    ///
+    /// An upgrade finds the lock busy if there is any other reader, even one that waits. That is checked twice: before
+    /// the write entry is added, and in the snapshot of that write. So a reader that arrives concurrently either
+    /// appears in the second snapshot, or finds the write entry ahead of its own.
     pub(super) async fn convert(&mut self, from: &Owner) -> Result<Standing, StepError> {
         let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
         let role = Role::of(target.spec);
@@ -81,7 +90,7 @@ impl Contender {
             }
             if let Some(entry) = self.entries.first() {
                 let standing = self.holding(entry, &snapshot);
-                // If this fails, the contender of the old hold keeps trying.
+                // If this release fails, the contender of the old hold keeps retrying the removal.
                 drop(self.engine.release(Release::new(&target, from)).await);
                 return Ok(standing);
             }
@@ -97,7 +106,8 @@ impl Contender {
     fn change(&self, needs_entry: bool) -> NameChange {
         let role = Role::of(self.step.target.spec);
         let mut change = NameChange::for_owner(&self.step.target.name, &self.step.owner);
-        // An older state of the queue never grants too early, and the watch reports what came after it.
+        // A waiter that only checks its position may read an old state. Entries ahead of it only disappear over time,
+        // so an old state never grants too early. The watch then reports the later changes.
         change.may_lag = !needs_entry;
         if needs_entry {
             change.if_empty = self.step.waiting.is_none() && role != Role::Reader;
@@ -109,11 +119,13 @@ impl Contender {
         change
     }
 
-    /// The grant of `entry`, which `snapshot` confirms.
+    /// The standing of a holder, with its fencing tokens. `snapshot` is the read which has shown that `entry` holds the
+    /// lock.
     fn holding(&self, entry: &Entry, snapshot: &Snapshot) -> Standing {
         Standing::Holding(match entry.role {
             Role::Reader => TokenBlock::NONE,
-            // An upgrade overtakes waiting writers, so a token that was fixed earlier could be lower than the last.
+            // A writer's tokens come from the revision at its grant. An upgrade overtakes waiting writers, so tokens
+            // that were fixed when a writer joined the queue could be lower than those of the previous holder.
             Role::Writer => self.session.tokens_at(snapshot.revision),
             _ => entry.token.unwrap_or_else(|| self.session.tokens_at(snapshot.revision)),
         })

@@ -1,10 +1,13 @@
-//! The mark of a job: an entry that belongs to no session, and expires by the servers' clock.
+//! Reads, raises and clears the mark of a scheduled job, on a store with sessions.
 //!
-//! The entry's position is the mark. It lies under a name of its own, because other libraries would take an entry under
-//! the job's name for a holder, and wait for it. That name starts with the job's, so a listing of a prefix finds both.
+//! The mark is stored as an entry that belongs to no session, and expires by the servers' clock. The entry's `position`
+//! field holds the value of the mark.
 //!
-//! A store may keep several such entries, and then the highest counts. So a write needs no comparison, and a late write
-//! cannot lower the mark.
+//! The entry lies under a separate name: the job's name with `MARK_SUFFIX`. Under the job's own name, other libraries
+//! would take it for a holder, and wait for it. Both names start alike, so a listing by prefix finds both.
+//!
+//! A store may have several marks of one job, and then the highest one counts. So a write can simply add an entry
+//! without a comparison, and a delayed write cannot lower the mark.
 
 use std::time::Duration;
 
@@ -24,7 +27,8 @@ impl SessionEngine {
         Ok(Outcome::Number(match step.action {
             Action::ReadMark { holds_lock: false } => mark_in(&self.access().await?.read(&name).await?),
             Action::ReadMark { holds_lock: true } => {
-                // A deposed primary still answers other reads, and lacks the mark of the last run.
+                // This read decides whether the job runs, so it must be durable. After a PostgreSQL failover, the old
+                // primary still serves plain reads, although it lacks the mark of the last run.
                 let read = NameChange {
                     must_be_durable: true,
                     ..NameChange::of(&name)
@@ -39,11 +43,13 @@ impl SessionEngine {
         }))
     }
 
+    /// Adds a mark, and then removes the lower and the expired ones.
     async fn raise_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
         let session = self.any_session().await?;
         session.add_mark(name, start, ttl).await?;
         self.note_lasting_write(name);
-        // The mark is stored, so a slow clean-up goes on after the reply. If it fails, the next write makes up for that.
+        // The new mark is stored, so the rest is only clean-up. It runs as a task, which may continue after the reply.
+        // If it fails, the job's next write removes the old marks.
         let name = name.clone();
         let cleaning = self.start(async move |_| {
             let Snapshot { mut entries, .. } = session.read(&name).await?;
@@ -53,7 +59,8 @@ impl SessionEngine {
             }
             Ok(())
         });
-        // A process that exits right after its job would leave the older marks, so the reply waits briefly.
+        // Wait briefly for the clean-up. Otherwise a process that exits right after its job would leave the old marks
+        // behind.
         drop(timeout(NO_REPLY_AFTER, cleaning).await);
         Ok(())
     }
@@ -72,7 +79,7 @@ pub(super) fn mark_name(job: &Name) -> Name {
     Name::new(&[job.as_str(), MARK_SUFFIX].concat()).expect("the suffix keeps a name valid")
 }
 
-/// The mark in the snapshot of such a name, or [`NO_MARK`].
+/// The highest unexpired mark in the snapshot of a `mark_name`, or [`NO_MARK`].
 pub(super) fn mark_in(snapshot: &Snapshot) -> i64 {
     let live = snapshot.with_role(Role::Mark).filter(|entry| !entry.has_expired());
     live.map(|entry: &Entry| entry.position).max().unwrap_or(NO_MARK)

@@ -1,7 +1,18 @@
-//! The engine for etcd, ZooKeeper and PostgreSQL.
+//! The engine for the stores with sessions: etcd, ZooKeeper and PostgreSQL.
 //!
-//! Each has sessions, ordered entries that end with their session, and watches; on PostgreSQL, Lockkeeper's schema
-//! provides them. [`store`] describes that common ground, and the other modules build the objects on it.
+//! All three stores offer sessions, ordered entries that end with their session, and watches. (On PostgreSQL,
+//! Lockkeeper's schema provides them.) The traits in [`store`] describe these features, and the folders `etcd/`,
+//! `zookeeper/` and `postgres/` implement the traits. The other modules build the objects on those traits, once for all
+//! three stores.
+//!
+//! This file has `SessionEngine`, which receives the steps from the services and routes each one:
+//!
+//! - Acquire, renew and release go to the *contender* of the owner id, a task that owns the id's entries
+//!   (`contender/`).
+//! - An operation on a semaphore, a latch or a barrier goes to the *record writer* of the name. That task updates the
+//!   *record*, a short text with the object's state (`operation/`).
+//! - Inspections, forced releases and the marks of jobs each run as a short task of their own (`inspect.rs`,
+//!   `mark.rs`).
 
 mod barrier;
 pub(crate) mod config;
@@ -73,8 +84,10 @@ use crate::engine::{
 };
 use crate::error::Error;
 
+/// The running contenders, by name and owner id.
 type Contenders = HashMap<(Name, Owner), ContenderHandle>;
 
+/// The engine of one keeper on etcd, ZooKeeper or PostgreSQL.
 #[derive(Debug)]
 pub(crate) struct SessionEngine {
     this: Weak<Self>,
@@ -82,24 +95,31 @@ pub(crate) struct SessionEngine {
     clock: Arc<dyn Clock>,
     /// The keeper's thread, on which all requests run.
     runtime: Handle,
-    /// The id of this process, if it stores its description.
+    /// The id under which this process stores its host and pid, for inspections. `None` if it stores no description.
     pub(crate) recorded_process: Option<ProcessId>,
     pub(crate) config: SessionConfig,
     pool: Mutex<SessionPool>,
+    /// Counts the lost sessions. The services see each loss as a failover.
     lost_sessions: watch::Sender<u64>,
-    /// Wakes the contenders. A `watch` would wake them in an order that no seed decides.
+    /// Wakes the contenders when a session is lost. They do not subscribe to `lost_sessions`, because a `watch` channel
+    /// wakes its receivers in a random order, which the simulation's seed could not replay.
     session_lost: Notify,
+    /// Is set when the keeper closes. No session is opened after that.
     closed: SetOnce<()>,
-    /// Is set when the sessions have been closed too.
+    /// Is set after `closed`, once the sessions and the connections have been closed too.
     ended: OnceCell<()>,
     sweep_state: Mutex<SweepState>,
-    /// For [`Engine::last_reply`], in nanoseconds. Heartbeats do not count, because they store nothing under a name.
+    /// When the store last replied on behalf of a caller, in nanoseconds. See [`Engine::last_reply`].
+    ///
+    /// Heartbeats do not count. They store nothing under a name, so they may succeed while the callers' requests fail.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
+    /// Limits how many holders read their entries at the same time. See `MAX_HOLDER_CHECKS`.
     holder_checks: Semaphore,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
-    /// The waiters by owner id. A contender wakes its waiter, whose next request gets the grant at once.
+    /// The signal channel of each waiter, by owner id. A contender signals its waiter when the lock has been granted.
+    /// The waiter then retries its acquire, and the contender replies with the grant.
     waiter_signals: Arc<SignalTable>,
     /// One channel for each name that is observed, with a task that watches the name.
     name_signals: Arc<SignalTable>,
@@ -147,6 +167,7 @@ impl SessionEngine {
         Moment::of(&*self.clock)
     }
 
+    /// Records that the store has just replied on behalf of a caller.
     fn note_reply(&self) {
         self.last_reply.fetch_max(self.now().as_nanos(), Ordering::Relaxed);
     }
@@ -159,14 +180,14 @@ impl SessionEngine {
         request_on(&self.runtime, work(self.shared()))
     }
 
-    /// Waits for a reply, at most for `limit`. The caller needs no runtime.
+    /// Waits for a reply, at most for `timeout`. The timer runs on the keeper's thread, so the caller needs no runtime.
     fn within<'a, T: 'a>(&'a self, timeout: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
         let _context = self.runtime.enter();
         let no_reply = move |_| Err(StepError::no_answer(self.config.servers(), timeout));
         time::timeout(timeout, reply).unwrap_or_else(no_reply).boxed()
     }
 
-    /// Sends a step to the contender of an owner id, if it has one for that name.
+    /// Sends a step to the contender of this name and owner id. Returns `None` if there is no such contender.
     fn send<T: Send + 'static>(
         &self,
         target: &Target,
@@ -179,6 +200,8 @@ impl SessionEngine {
         Some(reply_of(reply))
     }
 
+    /// Sends an acquire to the contender of its owner id, and starts that task if necessary. Returns the result and its
+    /// stamp (see `Contender::stamp`).
     async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
         let request = step.requests.acquiring(self.now(), u64::MAX)?;
         let (sender, reply) = oneshot::channel();
@@ -206,6 +229,11 @@ impl SessionEngine {
         result
     }
 
+    /// Renews one hold.
+    ///
+    /// A background renewal sends no request, because the session's heartbeats keep the entries alive. It only
+    /// postpones the time at which the contender would remove them. A foreground renewal also checks on the servers
+    /// that the entries still exist.
     async fn renew(&self, step: Renew, connection_kind: ConnectionKind, timeout: Duration) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
         if connection_kind == ConnectionKind::Background {
@@ -226,14 +254,18 @@ impl SessionEngine {
         if let Some(reply) = self.send(&step.target, &step.owner, ContenderStep::Release) {
             return reply;
         }
-        // The owner id may be that of another process.
+        // No local contender has this owner id. It may belong to another process, so look for its entries on the
+        // servers.
         self.start(async move |engine| {
             let was_held = engine.force_release(&step.target, Some(&step.owner)).await?;
             Ok(Released::of(was_held.then_some(0)))
         })
     }
 
-    /// Each contender finishes its requests before it releases, so an answered release is always final.
+    /// Performs one step.
+    ///
+    /// A release never has to be sent again to revoke its owner id, as it is on Redis. The contender finishes or
+    /// invalidates its earlier requests before it releases, so a release that got a reply is final.
     async fn answer(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> Result<Answer, StepError> {
         let sent = self.now();
         let reply = match step {
@@ -245,7 +277,8 @@ impl SessionEngine {
                 let (acquired, stamp) = self.within(timeout, self.acquire(step).boxed()).await?;
                 return Ok(Answer::new(Reply::Acquired(acquired), sent, stamp));
             }
-            // All entries have ended with their sessions. After an error, the release would be retried for a lease.
+            // The keeper has closed, and all entries have ended with their sessions. The release must not fail, because
+            // the service would then retry it for a whole lease.
             Step::Release(_) if self.closed.initialized() => async { Ok(Reply::Released(Released::NotThere)) }.boxed(),
             Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
             Step::ForceRelease(step) if step.0.spec == &JOB => {
@@ -263,8 +296,8 @@ impl SessionEngine {
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         let reply = self.within(timeout, reply).await?;
-        // A contender notes its own replies, because it answers some steps without one. An inspection proves nothing,
-        // because a store that cannot commit may still answer it.
+        // Only these two replies count here. A contender calls `note_reply` itself, because it completes some steps
+        // without a request. An inspection does not count, because a store that cannot commit may still serve reads.
         if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
             self.note_reply();
         }
@@ -281,7 +314,8 @@ impl SessionEngine {
                 let access = this.start(async |engine| engine.access().await).await?;
                 let seen = access.look(std::slice::from_ref(&name), true).await?.remove(0);
                 this.note_reply();
-                // Subscribers read after this signal, and see no older state. The watch covers every later change.
+                // The signal makes the subscribers read the name, and they see a state at least as new as `seen`. The
+                // watch reports every change after `seen`, so they miss none.
                 channel.set_live(true);
                 channel.signal();
                 Arc::clone(&access.names).watch_name(&seen).await
@@ -294,6 +328,7 @@ impl SessionEngine {
     }
 }
 
+/// Waits for the reply of a background task. Fails if the task has ended without replying.
 fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
     reply.unwrap_or_else(|_| Err(keeper_ended())).boxed()
 }
@@ -325,7 +360,7 @@ impl Engine for SessionEngine {
             for name in &mut names {
                 name.truncate(name.strip_suffix(MARK_SUFFIX).unwrap_or(name).len());
             }
-            // These are the records of processes.
+            // Hide the reserved names, under which keepers store their process descriptions and receipts.
             names.retain(|name| check_unreserved(name).is_ok());
             Ok((names, next))
         });
@@ -363,7 +398,7 @@ impl Engine for SessionEngine {
 
     fn support(&self, target: &Target) -> Support {
         let spec = target.spec;
-        let refusal = match spec.kind {
+        let unsupported = match spec.kind {
             _ if spec.layout == Layout::Plain => Some("the plain layout is a format of Redis; leave the layout unset"),
             ObjectKind::FencedMutex => {
                 Some("it shares tokens with Redisson; use an ordinary mutex, which has tokens too")
@@ -374,7 +409,7 @@ impl Engine for SessionEngine {
             _ => None,
         };
         Support {
-            refusal,
+            unsupported,
             server_queue: ServerQueue::Session,
             hands_off_remotely: false,
             renewal_group: 0,

@@ -1,6 +1,7 @@
-//! Turns a name into one part of a key or path, and back.
+//! Escapes a name so that it forms one part of an etcd key or a ZooKeeper path, and unescapes it again.
 //!
-//! Both stores treat everything below `a/` as entries of `a`, so the name `a/b` must not lie there.
+//! On both stores, everything below `a/` counts as an entry of the name `a`. Without escaping, the entries of the name
+//! `a/b` would lie there too, so that name is stored as `a%2Fb`.
 
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 
@@ -17,7 +18,7 @@ pub(crate) fn escape(name: &str) -> String {
     part
 }
 
-/// Returns the name that is stored as `part`, if there is one.
+/// Returns the name that is stored as `part`. Returns `None` if `escape` turns no name into `part`.
 pub(crate) fn unescape(part: &str) -> Option<String> {
     let name = percent_decode_str(part).decode_utf8().ok()?;
     (escape(&name) == part).then(|| name.into_owned())

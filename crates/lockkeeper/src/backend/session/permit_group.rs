@@ -1,7 +1,11 @@
-//! The [group](super::grouping) of one keeper's concurrent requests for the permits of a semaphore.
+//! Merges one keeper's concurrent requests for a semaphore's permits into one transaction: a [group](super::grouping).
 //!
-//! Each snapshot counts all permits, and callers that saw the same free permits would all add their own. So a keeper has
-//! one such transaction in flight for each name. The changes that arrive meanwhile share the next one, and its snapshot.
+//! Separate transactions would be wasteful in two ways. Each would return a snapshot of all permits. And if a hundred
+//! local callers saw the same free permit, they would all add their own, and all but one would have to remove it again.
+//!
+//! So a keeper has only one such transaction in flight for each name and session. The changes that arrive meanwhile
+//! share the next transaction and its snapshot. That transaction adds only as many permits as the callers have seen
+//! free.
 
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -21,19 +25,21 @@ use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
-/// The changes that wait for a transaction. A name is listed while its task runs.
+/// The changes that wait for a transaction. A key is in the map for as long as its sending task runs.
 pub(super) type MergeQueues = HashMap<MergeKey, Grouping<PendingChange>>;
 
 /// A name and the timeout of a session. Callers with different leases cannot share a transaction.
 type MergeKey = (Name, Duration);
 
-/// Whether a change was applied, and the name's snapshot. A change that only removes entries may get none.
+/// Whether a change was applied, and the name's snapshot. The slice has one element, except that it may be empty for a
+/// change that only removes entries.
 pub(super) type MergedReply = (bool, Arc<[Snapshot]>);
 
 #[derive(Debug)]
 pub(super) struct PendingChange {
     session: Arc<dyn Session>,
     change: NameChange,
+    /// How many permits the caller has seen available.
     free: usize,
     reply: ReplySender<MergedReply>,
 }
@@ -41,17 +47,20 @@ pub(super) struct PendingChange {
 struct MergedTransaction {
     session: Arc<dyn Session>,
     change: NameChange,
-    /// The ids of the callers' permits, one after the other as in an owner id.
+    /// The permit ids of all callers, concatenated as in an owner id. The snapshot must list the permits with these
+    /// ids.
     ids: String,
-    /// Each caller, with whether the transaction writes for it.
+    /// The reply channel of each caller, and whether the transaction includes its writes. The others only get the
+    /// snapshot.
     callers: Vec<(ReplySender<MergedReply>, bool)>,
 }
 
 impl SessionEngine {
-    /// Commits a change that writes no record, and adds only permits.
+    /// Commits a change together with those of other local callers. It must not write the record, and may add only
+    /// permits.
     ///
-    /// It is not applied if the transaction would then add more than the `free` permits, or if the condition of another
-    /// change fails.
+    /// `free` is how many permits the caller has seen available. The change is left out if the transaction would then
+    /// add more than that. It is also not applied if the condition of another change in the transaction fails.
     pub(super) fn commit_merged(
         &self,
         session: &Arc<dyn Session>,
@@ -78,7 +87,8 @@ impl SessionEngine {
     async fn send_merged(self: Arc<Self>, key: MergeKey) {
         while let Some(transaction) = self.next_transaction(&key) {
             transaction.send().await;
-            // Callers add their permits after a read. This lets all of them reach the next transaction.
+            // The callers that have just got their snapshot will add their permits next. Let them all run first, so
+            // that they share the next transaction.
             yield_now().await;
         }
     }
@@ -145,7 +155,7 @@ impl MergedTransaction {
             callers,
         } = self;
         change.excerpt_for = Some(Owner::from_text(&ids));
-        // A removal by itself need not read all the other permits.
+        // A lone release needs no snapshot, so a plain removal saves reading all the other permits.
         let result: Result<MergedReply, _> = if callers.len() == 1 && change.add.is_empty() && writes(&change) > 0 {
             let removed = session.remove(&change.remove).await;
             removed.map(|removed| (removed == change.remove.len(), Vec::new().into()))

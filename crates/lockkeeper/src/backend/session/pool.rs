@@ -1,7 +1,11 @@
-//! The sessions of one keeper, one for each lease. Each is opened at its first use, and closed when it has been idle.
+//! The sessions of one keeper, one for each lease in use.
 //!
-//! Whatever depends on a session has a [`SessionUse`]. A use begins under the lock of the pool, and an idle session
-//! leaves the pool under the same lock. So no caller gets a session that is about to close.
+//! A session is opened at its first use, and closed after it has been idle for a while. The pool has a *slot* for each
+//! session, from the moment when opening begins. So concurrent callers with the same lease wait for the same attempt.
+//!
+//! Code that depends on a session holds a [`SessionUse`], which keeps the session from being idle. A use begins under
+//! the pool's lock, and an idle session leaves the pool under the same lock. So no caller gets a session that is about
+//! to close.
 
 use std::mem::{replace, take};
 use std::ops::Deref;
@@ -28,7 +32,7 @@ pub(super) struct SessionPool {
     slots: Vec<Arc<SessionSlot>>,
     /// Whether the last attempt to open a session failed.
     is_failing: bool,
-    /// Whether a session that is longer than its lease has been logged.
+    /// Whether the warning about a session that is longer than its lease has been logged. It is logged only once.
     has_warned: bool,
 }
 
@@ -38,21 +42,22 @@ pub(super) struct SessionSlot {
     /// The timeout that was asked for.
     timeout: Duration,
     opened: SetOnce<Result<Arc<dyn Session>, StepError>>,
-    /// Is set after the attempt to store the process record.
+    /// Is set after the attempt to store the description of this process in the session, even if that attempt failed.
     has_record: OnceCell<()>,
+    /// The value that all current uses share. It cannot be upgraded while the slot is idle.
     users: Mutex<Weak<SlotUsers>>,
     /// When the last use ended.
     idle_since: AtomicMoment,
 }
 
-/// Exists for as long as a slot is in use.
+/// Shared by all uses of a slot. It is dropped with the last use, and then records when the slot became idle.
 #[derive(Debug)]
 struct SlotUsers {
     slot: Arc<SessionSlot>,
     clock: Arc<dyn Clock>,
 }
 
-/// Keeps a session from being closed as idle.
+/// A reference to a session, which keeps the session from being closed as idle.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionUse {
     pub(super) session: Arc<dyn Session>,
@@ -66,7 +71,7 @@ pub(super) struct AccessUse {
 }
 
 impl SessionPool {
-    /// Returns the slot for a lease, or else the timeout of the session to open.
+    /// Returns the slot that serves a lease. If none does, `Err` has the timeout of the session to open.
     fn choose(&self, lease: Duration) -> Result<&Arc<SessionSlot>, Duration> {
         let granted = |slot: &SessionSlot| slot.session().map_or(slot.timeout, |session| session.proof().timeout);
         let all = self.slots.iter().map(|slot| (slot.timeout, granted(slot)));
@@ -79,7 +84,7 @@ impl SessionSlot {
         self.opened.get()?.as_ref().ok()
     }
 
-    /// The shortest time until the session has been idle for long enough.
+    /// The time until the session may be closed as idle. While it is in use, this assumes that the use ends right now.
     pub(super) fn closes_in(&self, now: Moment) -> Duration {
         match lock(&self.users).strong_count() {
             0 => self.idle_since.get().plus(SESSION_IDLE_TIME).since(now),
@@ -138,12 +143,15 @@ impl SessionEngine {
         Ok(session)
     }
 
-    /// Returns the oldest session, or opens one. So a read follows a watch in the same session, and is no older.
+    /// Returns a session of any timeout: the oldest one, or a new one if the pool is empty.
+    ///
+    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. That read then cannot
+    /// return an older state than the watch has seen.
     pub(super) async fn any_session(&self) -> Result<SessionUse, StepError> {
         self.use_slot(None)?.opened().await
     }
 
-    /// Connects for calls that store nothing. It opens a session only if the store has no connections without one.
+    /// Returns a connection for calls that store nothing. It opens a session only if the store requires one for that.
     pub(super) async fn access(&self) -> Result<AccessUse, StepError> {
         if !self.closed.initialized()
             && let Some(names) = self.ensemble.without_session().await?
@@ -157,13 +165,17 @@ impl SessionEngine {
         })
     }
 
-    /// The sessions that are open now, for clean-up that is not worth opening one or keeping one open.
+    /// The sessions that are open now, without counting as a use. This suits optional clean-up, which should neither
+    /// open a session nor keep one open.
     pub(super) fn open_sessions(&self) -> Vec<Arc<dyn Session>> {
         let pool = self.live_pool();
         pool.slots.iter().filter_map(|slot| slot.session()).cloned().collect()
     }
 
-    /// Whether the session of a lease has yet to be opened, on servers that are not known to fail at that.
+    /// Whether a hold with this lease must first wait for its session to open.
+    ///
+    /// It returns false if the last attempt to open a session failed, because the next one is then not worth waiting
+    /// for.
     pub(super) fn expects_opening(&self, lease: Duration) -> bool {
         let pool = self.live_pool();
         !pool.is_failing && !pool.choose(lease).is_ok_and(|slot| slot.has_record.initialized())
@@ -177,6 +189,8 @@ impl SessionEngine {
         pool
     }
 
+    /// Begins a use of the slot for `lease`, and adds that slot if necessary. Without a lease, it takes the oldest
+    /// slot.
     fn use_slot(&self, lease: Option<Duration>) -> Result<Arc<SlotUsers>, StepError> {
         let pool = &mut *self.live_pool();
         if self.closed.initialized() {
@@ -222,13 +236,15 @@ impl SessionEngine {
             }
             Err(error) => {
                 self.retire_if(&slot, || true);
-                // Whatever became of the session, the step that needs it was not sent.
+                // The request for the session may have had an effect. But the caller's step was never sent, so its
+                // error reports none.
                 drop(slot.opened.set(Err(StepError::none(error.cause))));
             }
         }
     }
 
-    /// Takes a session out of the pool if `is_due`, and returns that. No use begins in between.
+    /// Takes a slot out of the pool if `is_due` returns true, and returns that result. Both happen under the pool's
+    /// lock, so no use can begin between the check and the removal.
     pub(super) fn retire_if(&self, slot: &SessionSlot, is_due: impl FnOnce() -> bool) -> bool {
         let mut pool = lock(&self.pool);
         let is_due = is_due();
@@ -236,7 +252,8 @@ impl SessionEngine {
         is_due
     }
 
-    /// Ends all sessions, and makes every later step fail. Without a reply, a session expires after its timeout.
+    /// Closes all sessions, and makes every later step fail. If the servers do not reply, the sessions expire by
+    /// themselves.
     pub(super) async fn end_sessions(&self) {
         let end = || async {
             self.sweep_before_exit().await;

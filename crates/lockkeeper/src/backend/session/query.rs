@@ -1,4 +1,7 @@
-//! Computes the outcomes of operations on a semaphore, a latch or a barrier, without storing anything.
+//! Serves the read-only operations on a semaphore, a latch or a barrier, such as reading a latch's count.
+//!
+//! The record writer (`operation/`) calls this module. A query runs the same code on a draft as any other operation
+//! does, but the draft is never stored.
 
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
 use super::snapshot::Role;
@@ -8,7 +11,8 @@ use crate::base::name::Name;
 use crate::engine::{Operation, StepError};
 
 impl SessionEngine {
-    /// Answers operations that only read. They need no session, and leave an expired record where it is.
+    /// Performs operations that only read. They need no session. An expired record counts as missing, but is not
+    /// deleted.
     pub(super) async fn query(
         &self,
         name: &Name,

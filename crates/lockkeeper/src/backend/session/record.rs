@@ -1,8 +1,11 @@
-//! The record of a semaphore, a latch or a barrier, such as `latch count=3, created=17`.
+//! Parses, writes and expires the *record*: the text that stores the state of a semaphore, a latch or a barrier.
 //!
-//! The servers report no time and expire no record. A record that should end has the field `expires`, in Unix
-//! milliseconds by its writer's clock. A call that only reads ignores an expired record, and any other deletes it.
-//! Here `now` is always a Unix time.
+//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. The field `created` is the
+//! version at which the record was first written.
+//!
+//! The servers do not expire records, so the clients do. A record with a TTL has the field `expires`, a Unix time in
+//! milliseconds by the clock of the client that wrote it. A call that only reads treats an expired record as missing,
+//! and any other call deletes it. In this file, `now` is always the time since the Unix epoch.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +38,8 @@ impl RecordFields {
             return Ok(None);
         };
         let mut parsed = Self::parse(&record.text).ok_or_else(malformed)?;
-        // The first writer cannot know the version that it creates, so the second one stores it.
+        // A client learns the version of its write only afterwards, so the first write has no `created`. A record
+        // without that field is thus still in its first version, and the next write stores the field.
         if !parsed.has("created") {
             parsed.set("created", record.version);
         }
@@ -68,12 +72,13 @@ impl RecordFields {
         self.fields.remove(field);
     }
 
-    /// Sets the TTL. Zero expires the record whatever the reader's clock says.
+    /// Sets the TTL. A TTL of zero is stored as the time 0, so that the record has expired by every client's clock.
     pub(super) fn expire_after(&mut self, ttl: Duration, now: Duration) {
         let at = if ttl.is_zero() { ttl } else { now + ttl };
         self.set("expires", at.as_millis());
     }
 
+    /// Removes the TTL.
     pub(super) fn persist(&mut self) {
         self.remove("expires");
     }
@@ -95,14 +100,17 @@ pub(super) fn time_left(snapshot: &Snapshot, now: Duration) -> Option<Duration> 
     RecordFields::of(snapshot).ok()??.time_left(now)
 }
 
-/// Whether the record is due for deletion. Participants keep it, because they have yet to read how their wait ended.
+/// Whether the record is due for deletion: its TTL has run out, and the name has no participants.
+///
+/// A participant keeps the record alive, because it has yet to read there how its wait has ended.
 pub(super) fn has_expired(snapshot: &Snapshot, now: Duration) -> bool {
     time_left(snapshot, now) == Some(Duration::ZERO) && snapshot.with_role(Role::Participant).next().is_none()
 }
 
-/// Deletes the record and its permits if it has expired. Returns the state after that.
+/// Deletes the name's record if it has expired, and for a semaphore also its permits. Returns the state after that.
 pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
-    // An expired semaphore grants nothing, so each round leaves less, whichever client wins it.
+    // The permits go first, in batches, and the record goes last. The loop ends even if other clients purge too: an
+    // expired semaphore grants no new permits, so each round leaves fewer of them.
     while has_expired(&snapshot, session.unix_time()) {
         let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);

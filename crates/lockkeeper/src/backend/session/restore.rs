@@ -1,8 +1,13 @@
-//! Removes released entries that a restored backup has brought back.
+//! Removes released entries that have reappeared, because the servers were restored from a backup.
 //!
-//! The session may have outlived the restore, and such an entry would then block its name for as long as the keeper
-//! runs. So the keeper compares the session's entries with its tasks: after a restore if the store reveals one, and
-//! otherwise regularly. A task starts before the first request for an entry, and ends only after that entry's removal.
+//! Suppose that a backup is taken while a lock is held, and is restored after the release. If the holder's session is
+//! still alive, its heartbeats keep the restored entry. No task knows of that entry, so it would block its name for as
+//! long as the keeper runs.
+//!
+//! The keeper therefore compares the session's entries with its running tasks, the contenders and the record writers. A
+//! task starts before the first request for an entry, and ends only after the entry's removal. So an entry without a
+//! task can safely be removed. If the store can detect a restore, the comparison runs only after one. Otherwise it runs
+//! regularly.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,10 +24,14 @@ use crate::engine::StepError;
 
 const CHECKS_PER_TIMEOUT: u32 = 3;
 
-/// On PostgreSQL any crash can restore an entry, and a session remembers its removals until the next check.
+/// The longest time between two checks, however long the session's timeout is.
+///
+/// On PostgreSQL, any crash can restore an entry. A session there also keeps its removals in memory until the next
+/// check.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SessionEngine {
+    /// Checks the session's entries regularly, until the future is dropped.
     pub(super) async fn undo_restores(&self, session: &dyn Session) -> Infallible {
         let mut undone = 0;
         loop {
@@ -35,13 +44,14 @@ impl SessionEngine {
         }
     }
 
-    /// `undone` is the value of [`Session::restores`] at the last complete check.
+    /// Runs one check. `undone` is the value that [`Session::restores`] had at the last complete check.
     async fn remove_revived(&self, session: &dyn Session, undone: &mut u64) -> Result<(), StepError> {
         let restores = session.restores().await?;
         if restores == Some(*undone) {
             return Ok(());
         }
-        // Usually these were released after the list was made. No key is used twice, so removing them is harmless.
+        // Most entries without a task were simply released after the list was made. No key is used twice, so removing
+        // them again is harmless.
         let entries = self.without_task(session.entries().await?);
         if !entries.is_empty()
             && let count @ 1.. = session.remove(&entries).await?
@@ -52,7 +62,8 @@ impl SessionEngine {
         Ok(())
     }
 
-    /// Keeps the entries that need a task to remove them, and have none.
+    /// Returns those of the entries that should have a task, but have none. Process descriptions and receipts are
+    /// skipped.
     fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
         let owners: Vec<_> = lock(&self.contenders).keys().map(|(_, owner)| owner.clone()).collect();
         let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));

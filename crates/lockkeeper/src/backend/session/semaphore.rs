@@ -1,8 +1,17 @@
-//! The semaphore: a record with the total, one entry for each permit, and a queue of applicants.
+//! The semaphore on a store with sessions.
 //!
-//! A caller adds its permits first, and holds them only if the next read finds them among the first `total`. Of all
-//! holders, the one with the newest permit has thus counted all others. Curator does the same, so this rule alone keeps
-//! the limit. The queue only decides who tries next, and need not be read at the same instant.
+//! A semaphore is stored as a record with the total number of permits, and one entry for each held permit. A caller
+//! that waits is an *applicant*, with one entry in a queue. The first half of this file is how a contender acquires
+//! permits. The second half has the operations that the record writer (`operation/`) applies, such as setting the
+//! total.
+//!
+//! A caller first adds its permits, and then reads the name. It holds the permits only if they are all among the oldest
+//! `total`. Otherwise it removes them again. This rule alone keeps the limit: the holder of the newest permit has
+//! counted the permits of all other holders, and has found room. Curator follows the same rule, so both can share a
+//! semaphore.
+//!
+//! The queue of applicants only decides which waiter tries next. It plays no part in keeping the limit, so it need not
+//! be read at the same instant as the permits.
 
 use std::time::Duration;
 
@@ -20,10 +29,15 @@ use crate::base::token::Token;
 use crate::engine::{Action, Busy, Inspection, Operation, Outcome, StepError};
 use crate::error::{Effect, Refusal};
 
-/// The most transactions for one acquire. The largest hold needs a third of them, and lost races need the rest.
+/// The most transactions for one acquire. A hold of 1,000 permits needs a third of them, and the rest allow for lost
+/// races.
 const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
 
-/// A field that the next grant must remove. While it is there, the record's version also covers the permits.
+/// A field of the record that a *drain* sets before it counts. A drain removes all available permits.
+///
+/// A grant usually only checks the record's version, and does not change it. But while this field is set, a grant must
+/// rewrite the record to remove the field. So the drain's compare-and-set fails if any permit was granted after its
+/// count.
 const COUNTING: &str = "counting";
 
 impl Contender {
@@ -36,13 +50,18 @@ impl Contender {
         standing
     }
 
+    /// Commits one change after another, until the caller holds its permits, waits with a watch, or gives up.
+    ///
+    /// Each round looks at the latest snapshot, and chooses the next change.
     async fn apply_for_permits(&mut self) -> Result<Standing, StepError> {
         let ids: Vec<_> = self.step.owner.permits().map(Owner::from_text).collect();
         let (declared, will_wait) = (self.step.total_permits.map(i64::from), self.step.waiting.is_some());
         let mut change = NameChange::of(&self.step.target.name);
-        // Waiters that declare different totals would wake each other forever if each retry stored its own.
+        // Only a caller's first attempt stores the total that it declares. If each retry did, two waiters with
+        // different totals would overwrite the record in turn, and wake each other forever.
         let mut must_declare = self.entries.is_empty();
-        // The first read only decides whether to try. If a caller that waits misses a change, its watch reports that.
+        // The first read may be out of date, because it only decides whether to try. If a waiter misses a release in
+        // this way, its watch reports the release.
         change.may_lag = will_wait || self.step.yields;
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
@@ -56,7 +75,8 @@ impl Contender {
                 continue;
             }
             let (kind, own) = (snapshot.check_kind(ObjectKind::Semaphore), self.own_permits());
-            // An older state may still have entries that are gone, even those of this owner id.
+            // An outdated read may show entries that are gone, even permits of this owner id. Read again before
+            // reporting a wrong kind or counting on such permits.
             if may_be_stale && (kind.is_err() || !own.is_empty()) {
                 continue;
             }
@@ -72,6 +92,8 @@ impl Contender {
             let ahead = applicants_ahead(snapshot, applicant.as_ref(), total);
             let wanted_ahead: i64 = ahead.iter().map(|(_, wanted)| wanted).sum();
             let permits = snapshot.with_role(Role::Permit);
+            // How large the total must be for this caller to hold its permits. Once they are all stored, only they and
+            // the older permits count. A caller that respects the queue also leaves room for the applicants ahead.
             let needed = match own.iter().map(rank).max() {
                 Some(last) if missing == 0 => signed(permits.filter(|other| rank(other) <= last).count()),
                 None if will_wait || self.step.yields => signed(permits.count() + missing).saturating_add(wanted_ahead),
@@ -83,7 +105,7 @@ impl Contender {
                 return Ok(Standing::Holding(TokenBlock::NONE));
             } else if needed <= total {
                 change = declaration(snapshot, stored.as_ref(), total);
-                // The ids are added in order, so the search starts behind those that exist.
+                // Permits are added in the order of their ids, so the missing ones usually start at `own.len()`.
                 let next = ids[own.len()..].iter().chain(&ids).filter(is_missing);
                 let next = next.take(missing.min(MAX_ENTRIES_PER_COMMIT));
                 change.add = next.map(|id| NewEntry::new(id, Role::Permit)).collect();
@@ -96,7 +118,8 @@ impl Contender {
             } else if !will_wait {
                 return self.give_up(busy).await;
             } else if let Some(applicant) = applicant {
-                // Far back in the queue, no release matters until an applicant ahead has left.
+                // If the applicants ahead want all permits, no release can help this caller until one of them has left
+                // the queue. It then watches only one of them. Otherwise it watches the whole name.
                 let blocker = ahead.iter().rfind(|(_, wanted)| *wanted <= signed(missing));
                 let blocker = blocker.filter(|_| wanted_ahead >= total);
                 let watched = blocker.map_or_else(Vec::new, |(entry, _)| vec![(*entry).clone(), applicant]);
@@ -110,7 +133,10 @@ impl Contender {
         self.give_up_for_now().await
     }
 
-    /// Commits a change, along with those of other callers unless it writes the record or adds an applicant.
+    /// Commits a change. `free` is how many permits the caller has seen available.
+    ///
+    /// The change shares a transaction with those of other local callers (`permit_group.rs`), unless it writes the
+    /// record or adds an applicant.
     async fn commit_for_permits(&mut self, change: &NameChange, free: usize) -> Result<MergedReply, StepError> {
         if change.record.is_some() || change.add.iter().any(|entry| entry.role != Role::Permit) {
             let (is_applied, snapshot) = self.commit(change).await?;
@@ -126,7 +152,9 @@ impl Contender {
         Ok((is_applied, snapshots))
     }
 
-    /// Tries to remove the held permits along with the changes of other callers. It keeps those that may still exist.
+    /// Tries to remove the held permits in a transaction that is shared with other local callers.
+    ///
+    /// Permits that may still exist stay in `entries`, so that `leave` removes them afterwards.
     pub(super) async fn release_permits(&mut self) -> Result<(), StepError> {
         self.set_standing(Standing::Idle);
         if self.entries.len() <= MAX_ENTRIES_PER_COMMIT {
@@ -138,7 +166,7 @@ impl Contender {
                     self.entries.clear();
                 }
                 Err(error) if error.effect == Effect::Possible => return Err(error),
-                // Another change may be the reason.
+                // Nothing was removed, perhaps because of another caller's change in the same transaction.
                 _ => {}
             }
         }
@@ -151,12 +179,14 @@ impl Contender {
     }
 }
 
-/// The order of the permits. On etcd, those of one transaction have the same position.
+/// The sort key of a permit. On etcd, the permits of one transaction have the same position, so the key breaks ties.
 fn rank(permit: &Entry) -> (i64, &str) {
     (permit.position, &permit.key)
 }
 
-/// The applicants before `own`, with the permits that they want. One that wants more than the total blocks no other.
+/// The applicants ahead of `own`, each with the number of permits that it wants.
+///
+/// An applicant that wants more than the total is left out. It cannot be served, and must not block the others.
 fn applicants_ahead<'a>(snapshot: &'a Snapshot, own: Option<&Entry>, total: i64) -> Vec<(&'a Entry, i64)> {
     let wants = |entry: &'a Entry| match entry.role {
         Role::Applicant(wanted) if i64::from(wanted) <= total => Some((entry, wanted.into())),
@@ -166,7 +196,10 @@ fn applicants_ahead<'a>(snapshot: &'a Snapshot, own: Option<&Entry>, total: i64)
     snapshot.entries.iter().filter(is_ahead).filter_map(wants).collect()
 }
 
-/// A change after which the semaphore has this total. It usually only checks the record, so grants do not conflict.
+/// A change that gives the semaphore this total.
+///
+/// If the record already has that total, the change only checks the record's version. So concurrent grants do not
+/// conflict.
 fn declaration(snapshot: &Snapshot, stored: Option<&RecordFields>, total: i64) -> NameChange {
     let mut record = stored.cloned();
     let record = &*set_total(&mut record, total);
@@ -190,7 +223,9 @@ fn total_of(record: Option<&RecordFields>) -> Result<Option<i64>, StepError> {
     }
 }
 
-/// The held permits. A waiting Curator client has a permit beyond the total, while it is first in the queue.
+/// The permits that are really held.
+///
+/// The first waiting Curator client adds its permit before there is room for it. That permit is left out.
 fn held(snapshot: &Snapshot, total: Option<i64>) -> Vec<&Entry> {
     let mut permits: Vec<_> = snapshot.with_role(Role::Permit).collect();
     let first_applicant = snapshot.entries.iter().find(|entry| entry.role != Role::Permit);
@@ -201,12 +236,14 @@ fn held(snapshot: &Snapshot, total: Option<i64>) -> Vec<&Entry> {
     permits
 }
 
+/// Applies operations to the draft of a semaphore, and returns the outcome of each.
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
     operations.iter().map(|step| apply(draft, step.action)).collect()
 }
 
 fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
-    // The permits of a removed semaphore must be gone before there is a new one.
+    // An earlier operation of this batch has removed the semaphore. Wait for the next draft, so that the old permits
+    // are deleted before a new semaphore is created.
     let time_left = draft.record.as_ref().and_then(|record| record.time_left(draft.now));
     if time_left == Some(Duration::ZERO) && draft.record != draft.stored {
         return Ok(None);
@@ -231,7 +268,8 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             set_total(record, total);
         }
         (Action::DrainPermits, Some(record)) if available > 0 => {
-            // Without this first write, a concurrent grant could take a permit that is also reported as drained.
+            // A drain takes two writes, and this first one only sets `COUNTING`. Without it, a concurrent grant could
+            // take a permit that is also reported as drained.
             if !draft.stored.as_ref().is_some_and(|stored| stored.has(COUNTING)) {
                 record.set(COUNTING, 1);
                 return Ok(None);
@@ -245,7 +283,8 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
     Ok(Some(Outcome::Number(1)))
 }
 
-/// Adds the counts. A semaphore that only Curator uses has no record, so its total is unknown.
+/// Adds the semaphore's counts to an inspection. If only Curator uses the semaphore, it has no record, so the total and
+/// the available permits are unknown.
 pub(super) fn inspect(
     record: Option<&RecordFields>,
     snapshot: &Snapshot,

@@ -1,4 +1,12 @@
-//! What is stored under a name, and the rules that say which entries hold it.
+//! What is stored under a name, in a form that is the same for all stores, and the rules for which entries hold it.
+//!
+//! Every read of a store returns a `Snapshot`. It has two parts:
+//!
+//! - The *entries* form a queue, with one entry for each holder and each waiter. An entry is removed when its session
+//!   ends.
+//! - The *record* is a short text with the state of a semaphore, a latch or a barrier. Locks have no record.
+//!
+//! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client.
 
 use std::time::Duration;
 
@@ -7,22 +15,26 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cause, Holder, ObjectSpec, READER, StepError, all_specs};
 
-/// A name with more entries is not read again and again. A keeper lists it once, and then follows its changes.
+/// The most entries of a queue that a keeper reads in full each time.
+///
+/// For a longer queue on etcd or ZooKeeper, the keeper lists the entries once, and keeps that copy current with a
+/// watch.
 pub(crate) const SHORT_QUEUE: usize = 16;
 
-/// An inspection on etcd reports the time left for this many entries, because each lease costs a request.
+/// On etcd, an inspection reports the time left of at most this many entries, because each one costs a request.
 #[cfg(any(feature = "etcd", feature = "__simulation"))]
 pub(crate) const MAX_TIMED_ENTRIES: usize = 16;
 
-/// The state of one name: a queue of entries that belong to sessions, and a record that belongs to none.
+/// The state of one name, as a read has found it.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) name: Name,
-    /// A number that rises with every change of the entries, also after the name was unused.
+    /// A number that rises with every change of the entries. It does not restart after the name has been unused.
     pub(crate) revision: u64,
     /// Ordered by position.
     pub(crate) entries: Vec<Entry>,
-    /// The permits that an excerpt leaves out. They are all older than the permits of its owner id.
+    /// How many permits were only counted, and are missing from `entries`. They are all older than the permits of the
+    /// owner id for which the name was read (`NameChange::excerpt_for`).
     pub(crate) older_permits: usize,
     pub(crate) record: Option<ObjectRecord>,
 }
@@ -32,31 +44,36 @@ pub(crate) struct Snapshot {
 pub(crate) struct ObjectRecord {
     /// Starts with the name of the object's kind, followed by a space.
     pub(crate) text: String,
-    /// Rises with every write, also after the record was deleted.
+    /// Rises with every write. It does not restart after the record has been deleted.
     pub(crate) version: u64,
 }
 
 /// A holder or a waiter: a key on etcd, an ephemeral node on ZooKeeper, a row on PostgreSQL.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
-    /// Identifies the entry, and is never used for another. It is the whole key or path, on etcd with the value.
+    /// Identifies the entry, and is never used for another one. Each store has its own format, such as the node's path
+    /// on ZooKeeper.
     pub(crate) key: String,
     /// The owner id. For an entry of another library, this is the last part of its key.
     pub(crate) owner: Owner,
     /// Whether another library wrote the entry.
     pub(crate) is_foreign: bool,
     pub(crate) role: Role,
-    /// The position in the queue. An upgrade and a downgrade share that of an older entry.
+    /// The position in the queue. The entry of an upgrade or a downgrade has the same position as the entry that it
+    /// replaces.
     pub(crate) position: i64,
-    /// The fencing tokens, if they were fixed when the entry was added. Otherwise the revision at the grant decides.
+    /// The fencing tokens, if the store fixed them when it added the entry. Otherwise they are computed from the name's
+    /// revision at the time of the grant.
     ///
-    /// Only the commit that adds the entry and an inspection report them reliably.
+    /// Only two kinds of snapshot report them reliably: that of the commit which adds the entry, and that of an
+    /// inspection.
     pub(crate) token: Option<TokenBlock>,
     /// The stored text. Only an inspection reports it reliably.
     pub(crate) text: Option<String>,
     /// The lease or session, as the store's own tools print it. Only an inspection reports it reliably.
     pub(crate) session: Option<String>,
-    /// The time until the entry expires. For a mark it is zero only if that has surely expired.
+    /// The time until the entry expires, if the store has reported it. For a mark, zero means that it has certainly
+    /// expired.
     pub(crate) time_left: Option<Duration>,
     /// The time since the grant, if the entry holds the name. Only an inspection on PostgreSQL reports it.
     pub(crate) held_for: Option<Duration>,
@@ -73,7 +90,9 @@ impl TokenBlock {
     /// The grant of a read hold or of permits, which have no token.
     pub(super) const NONE: Self = Self { first: 0, size: 1 };
 
-    /// The block of a transaction, on a store that numbers them. Its size is part of the stored formats.
+    /// The tokens for the transaction with this number: a revision on etcd, or a zxid on ZooKeeper.
+    ///
+    /// The size of the block is part of the stored formats. A client with a smaller size would issue lower tokens.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) const fn of_transaction(number: u64) -> Self {
         const SIZE: u32 = 64;
@@ -89,18 +108,19 @@ impl TokenBlock {
 pub(crate) enum Role {
     /// A caller of any kind of mutex.
     Mutex,
-    /// The [mark](super::mark) of a job, under a name of its own. It belongs to no session.
+    /// The [mark](super::mark) of a job. It is stored under a separate name, and belongs to no session.
     Mark,
+    /// A candidate of an election.
     Candidate,
     Reader,
     Writer,
-    /// A caller that waits for this many permits. Curator's callers wait for one.
+    /// A caller that waits for this many permits of a semaphore. Curator's callers always wait for one.
     Applicant(u32),
     /// One permit of a semaphore.
     Permit,
     /// A participant of a barrier, or a process that waits for a latch.
     Participant,
-    /// The description of a keeper's process, or the receipt for one of its writes.
+    /// The description of a keeper's process, or the receipt for one of its writes (see `operation/receipt.rs`).
     Process,
 }
 
@@ -151,7 +171,8 @@ impl Role {
 }
 
 impl Entry {
-    /// Whether the entry has this owner id, or the id of one of its permits.
+    /// Whether the entry belongs to this owner id. The owner id of a semaphore's caller is a sequence of permit ids,
+    /// and each of its entries has one of those.
     pub(super) fn belongs_to(&self, owner: &Owner) -> bool {
         match self.role {
             Role::Applicant(_) | Role::Permit if !self.is_foreign => {
@@ -169,7 +190,7 @@ impl Entry {
         }
     }
 
-    /// Whether this is a mark that has expired. The next write of that mark removes it, or else a sweep.
+    /// Whether this is a mark that has expired. It stays stored until the job's next mark or a sweep removes it.
     pub(super) fn has_expired(&self) -> bool {
         self.role == Role::Mark && self.time_left == Some(Duration::ZERO)
     }
@@ -184,7 +205,9 @@ impl Snapshot {
         self.entries.iter().filter(move |entry| entry.role == role)
     }
 
-    /// The entries that `own` waits for, or that a new entry would wait for.
+    /// The entries ahead of `own` that it must wait for. A reader does not wait for other readers.
+    ///
+    /// Without `own`, these are all entries, because a new exclusive entry would wait for all of them.
     pub(super) fn blockers<'a>(&'a self, own: Option<&'a Entry>) -> impl Iterator<Item = &'a Entry> {
         let is_reader = own.is_some_and(|own| own.role == Role::Reader);
         let is_ahead = move |other: &&Entry| own.is_none_or(|own| other.position < own.position);
@@ -200,12 +223,14 @@ impl Snapshot {
         }
     }
 
-    /// Fails if the name is in use for another kind of object. The record decides that, or else the oldest entry.
+    /// Fails if the name is in use for another kind of object. The record determines the name's kind. Without a record,
+    /// the oldest entry does.
     pub(super) fn check_kind(&self, wanted: ObjectKind) -> Result<(), StepError> {
         let is_exclusive = |kind| matches!(kind, ObjectKind::Mutex | ObjectKind::Election);
         let found = match (&self.record, self.entries.first()) {
             (Some(record), _) => record.text.split(' ').next().unwrap_or_default(),
-            // Other libraries store a mutex and an election alike. Ours must not mix, because their tokens differ.
+            // Other libraries store a mutex and an election alike, so a foreign entry fits both kinds. Lockkeeper's own
+            // mutexes and elections must not share a name, because their tokens are computed differently.
             (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
                 let ours = self.entries.iter().filter(|entry| !entry.is_foreign);
                 let mut kinds = ours.map(|entry| entry.role.kind());
@@ -228,10 +253,15 @@ pub(super) fn malformed() -> StepError {
     StepError::none(Cause::WrongKind(ObjectKind::Other("string")))
 }
 
-/// The entries of a queue that decide whether `owner` holds the lock, and which entry it waits for.
+/// Picks the *excerpt* of a queue: the few entries that decide whether `owner` holds the lock, and what it waits for.
 ///
-/// They are its own entries. Of the readers, and of the rest, they are also the first two and the last
-/// ahead of its own. A semaphore needs all of its entries.
+/// Each waiter of a long queue then handles a few entries instead of all. The excerpt has:
+///
+/// - the entries of `owner`;
+/// - among the readers: the first two, and the last one ahead of each entry of `owner`;
+/// - the same selection among all other entries.
+///
+/// For a semaphore it has all entries, because the caller must count them.
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), owner: &Owner) -> Vec<&'a Entry> {
     if entries.clone().any(|entry| entry.role.kind() == ObjectKind::Semaphore) {

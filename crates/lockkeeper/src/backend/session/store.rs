@@ -1,7 +1,14 @@
-//! What the engine needs from etcd, ZooKeeper or PostgreSQL.
+//! The traits that a store with sessions implements: what the engine needs from etcd, ZooKeeper or PostgreSQL.
 //!
-//! All calls run on the keeper's thread. Each of them but a watch ends by itself within the configured limits, and
-//! after a failure the next call uses another member if there is one. Any future may be dropped.
+//! An `Ensemble` stands for the servers, and opens sessions. A `Session` adds entries in transactions, and watches
+//! them. `NameAccess` has the calls that store nothing. Reads return a `Snapshot`, which `snapshot.rs` describes.
+//!
+//! These rules hold for every implementation:
+//!
+//! - All calls run on the keeper's thread.
+//! - Every call except a watch ends by itself, within the configured timeouts.
+//! - After a failure, the next call uses another member (server), if there is one.
+//! - The caller may drop any future.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +23,7 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
-/// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
+/// The most entries that one transaction adds or removes. By default etcd allows 128 operations, including the reads.
 pub(super) const MAX_ENTRIES_PER_COMMIT: usize = 100;
 
 /// The future of a call to the servers.
@@ -27,22 +34,28 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member and opens a new session. The servers may grant another timeout.
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>>;
 
-    /// Connects to a member without a session. Returns `None` if every connection to the store has one.
+    /// Connects to a member without opening a session. Returns `None` on ZooKeeper, where every connection has a
+    /// session.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         Box::pin(async { Ok(None) })
     }
 
-    /// The longest timeout of a session in which callers wait. `None` if the store cannot [move](NameChange::moving) entries.
+    /// The longest timeout of a session in which callers wait.
+    ///
+    /// A waiter with a longer lease waits in a session with this timeout, and its entry [moves](NameChange::moving) at
+    /// its turn. `None` if the store cannot move entries between sessions.
     fn max_waiting_timeout(&self) -> Option<Duration> {
         Some(DEFAULT_LEASE)
     }
 
-    /// Ends the connections that outlive sessions, because the keeper closes.
+    /// Closes the connections that do not end with a session. The engine calls it when the keeper closes.
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// When a slow server last answered a part of a call that takes several round trips.
+    /// When a slow server last showed progress during a call that takes several round trips.
+    ///
+    /// The services count this as a reply, so that they do not take a slow server for a silent one.
     fn last_progress(&self) -> Moment {
         Moment::ZERO
     }
@@ -51,20 +64,22 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     fn round_trips(&self) -> u64;
 }
 
-/// The calls that store nothing. They also work on a full server, and the reads for a user who may not write.
+/// The calls that store nothing: reading, watching, listing and removing.
+///
+/// They also work on a server that is out of space. The reads also work for a user without the right to write.
 pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
-    /// Reads a name. The snapshot includes every write that was answered before the call, to any client.
+    /// Reads a name. The snapshot includes every write that the servers had confirmed to any client before the call.
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads a name like [`read`](Self::read), with the optional fields of its entries as far as they are known.
+    /// Reads a name like [`read`](Self::read), and also fills in the optional fields of its entries where possible.
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads several names, without the entries of sessions that have expired. See also [`NameChange::may_lag`].
+    /// Reads several names, and leaves out the entries of expired sessions. For `may_lag`, see [`NameChange::may_lag`].
     fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
 
-    /// Waits for any change under a name after `seen`, which [`look`](Self::look) has returned.
+    /// Waits for any change under a name since the snapshot `seen`, which must come from [`look`](Self::look).
     ///
-    /// It may also end without a change. It fails when the connection breaks or stops responding.
+    /// The wait may also end without a change. It fails when the connection breaks or stops responding.
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent>;
 
     /// Returns the next page of the names that start with `prefix`. It may include other names.
@@ -79,34 +94,41 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A lease on etcd, a session on ZooKeeper, or a row on PostgreSQL. Its entries are removed when it ends.
+/// One session: a lease on etcd, a session on ZooKeeper, or a row on PostgreSQL. Its entries are removed when it ends.
 pub(crate) trait Session: NameAccess {
-    /// The proof of this session. Any call that learns of the session's end marks it as gone.
+    /// The proof of how long this session is certain to last. A call that finds the session ended marks the proof as
+    /// gone.
     fn proof(&self) -> &Arc<SessionProof>;
 
-    /// Whether the key of the entry is one that this session has made.
+    /// Whether this session has added the entry, judging by the entry's key.
     fn has_added(&self, entry: &Entry) -> bool;
 
-    /// Notes that another session has taken over these entries. If a failover undoes that, this one removes them.
+    /// Records that these entries have moved to another session. If a failover undoes the move and restores the old
+    /// entries, this session removes them.
     fn note_moved(&self, _entries: &[Entry]) {}
 
-    /// The tokens of a grant at this revision. They exceed all tokens of the name's earlier grants.
+    /// The fencing tokens of a grant at this revision of its name. They exceed all tokens of the name's earlier grants.
     fn tokens_at(&self, revision: u64) -> TokenBlock;
 
-    /// Lists the entries that end with this session, each with its name. The list may lag, and lack optional fields.
+    /// Lists the entries of this session, each with its name. The list may be out of date, and may lack optional
+    /// fields.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;
 
-    /// A number that rises from 0 when a restore may have brought back removed entries. `None` if the store cannot tell.
+    /// Detects restores: the number starts at 0, and rises when a restored backup may have brought back removed
+    /// entries.
+    ///
+    /// `None` if the store cannot detect that. See `restore.rs`.
     fn restores(&self) -> SessionFuture<'_, Option<u64>> {
         Box::pin(async { Ok(None) })
     }
 
-    /// Sends a sign of life, and confirms in the proof whatever the reply proves.
+    /// Sends a heartbeat, and extends the session's proof as far as the reply allows.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
 
-    /// Makes all changes or none, and then reads their names. Changes that write nothing only read.
+    /// Runs one transaction: applies all changes or none, and then reads their names.
     ///
-    /// The snapshots include every write that was answered before the call, to any client.
+    /// If no change writes anything, the call only reads. The snapshots include every write that the servers had
+    /// confirmed to any client before the call, unless a change sets `may_lag`.
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed>;
 
     /// Commits one change, and returns the state of its name whether or not the change was applied.
@@ -115,6 +137,8 @@ pub(crate) trait Session: NameAccess {
     }
 
     /// Makes sure that no failed or dropped [`commit`](Self::commit) of this session can take effect any more.
+    ///
+    /// A read after this call therefore shows for certain whether such a commit was applied.
     fn settle(&self) -> SessionFuture<'_, ()>;
 
     /// Adds a [`Role::Mark`] with the position `start`. It outlives the session, and lasts at least `ttl`.
@@ -122,54 +146,68 @@ pub(crate) trait Session: NameAccess {
     /// The store may instead replace a mark that is not higher, and may store nothing if the name has a higher one.
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()>;
 
-    /// Whether more than a [short queue](super::snapshot::SHORT_QUEUE) lies under a name. It reads no contents.
+    /// Whether a name has more entries than a [short queue](super::snapshot::SHORT_QUEUE). The entries are only
+    /// counted.
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool>;
 
-    /// How many names each listing reads, if the store has no pages. Otherwise 0.
+    /// On a store that cannot list names in pages (ZooKeeper), how many names a listing would return. Otherwise 0.
     fn count_unpaged(&self) -> SessionFuture<'_, usize> {
         Box::pin(async { Ok(0) })
     }
 
-    /// Deletes the empty parents that Lockkeeper has created for a name. Returns whether there were any.
+    /// On ZooKeeper, deletes the empty parent nodes that Lockkeeper created for a name. Returns whether there were any.
     fn delete_empty_parents<'a>(&'a self, _name: &'a Name) -> SessionFuture<'a, bool> {
         Box::pin(async { Ok(false) })
     }
 
-    /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
+    /// Waits until one of the `entries` changes after the snapshot `seen`. Without entries, any change of the name
+    /// counts.
     ///
-    /// It may also end without a change. It fails when the connection breaks or stops responding.
+    /// A waiter passes the entry ahead of it and then its own, and a holder passes its own entries. The wait may also
+    /// end without a change. It fails when the connection breaks or stops responding.
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
 
     /// Ends the session on the servers.
     fn close(&self) -> SessionFuture<'_, ()>;
 }
 
-/// The part of a transaction that concerns one name.
+/// The part of a transaction that concerns one name: its conditions, its writes, and how the name is read afterwards.
+///
+/// If a condition fails, the store applies nothing of the transaction, but still returns the snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct NameChange {
     pub(crate) name: Name,
-    /// Allows the session to refuse the transaction if anything is stored under the name, which saves removing the new
-    /// entries again. The snapshot may then have only some of the entries. ZooKeeper cannot check that.
+    /// An optional condition: nothing is stored under the name yet.
+    ///
+    /// A caller that will not wait sets it, so that it need not remove its new entry again if the lock is busy. If the
+    /// condition fails, the snapshot may have only some of the entries. A store may ignore this field, and ZooKeeper
+    /// does.
     pub(crate) if_empty: bool,
-    /// Allows a read to miss the latest writes of other clients, though nothing that this session has seen.
+    /// Allows a read to miss the latest writes of other clients. It still includes everything that this session has
+    /// seen.
     pub(crate) may_lag: bool,
-    /// Requires a read that no crash or failover can take back. Only PostgreSQL has other reads.
+    /// Requires that no crash or failover can undo what the read returns. On etcd and ZooKeeper, every read is like
+    /// that.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "all reads are like that"))]
     pub(crate) must_be_durable: bool,
-    /// Allows the snapshot of a name without a record to be an [excerpt](super::snapshot::excerpt) for this owner id.
-    /// For a semaphore, it allows [counting](Snapshot::older_permits) the permits before the first of this owner id.
+    /// Allows a shorter snapshot, with only the entries that matter to this owner id.
+    ///
+    /// For a name without a record, the snapshot may be an [excerpt](super::snapshot::excerpt). For a semaphore, the
+    /// store may [count](Snapshot::older_permits) the permits that are older than those of the owner id, instead of
+    /// listing them.
     pub(crate) excerpt_for: Option<Owner>,
-    /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
+    /// A condition: the record has this version. `Some(None)` requires that there is no record.
     pub(crate) if_record: Option<Option<u64>>,
     pub(crate) add: Vec<NewEntry>,
-    /// The transaction is refused if one of these entries is gone.
+    /// The entries to remove. It is also a condition that each of them still exists.
     pub(crate) remove: Vec<Entry>,
-    /// Whether each added entry replaces a removed one. The store may then keep the old key instead.
+    /// Whether this is a move between sessions, in which each added entry replaces a removed one. The store may then
+    /// keep the old key, and only assign it to the committing session.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd keeps the keys"))]
     pub(crate) is_move: bool,
     /// The new text of the record, where `Some(None)` deletes it. It requires `if_record`.
     pub(crate) record: Option<Option<String>>,
-    /// Whether the new record ends with this session, unless it is written again.
+    /// Whether the new record is deleted when this session ends. A later write of the record replaces this setting.
     pub(crate) is_record_ephemeral: bool,
 }
 
@@ -191,7 +229,7 @@ impl NameChange {
         }
     }
 
-    /// One change for each name, which writes nothing.
+    /// For each name, a change that only reads it.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) fn reads(names: &[Name], may_lag: bool) -> Vec<Self> {
         names
@@ -229,9 +267,9 @@ impl NameChange {
         }
     }
 
-    /// A change that moves entries from another session of this keeper, so that they end with the committing one.
+    /// A change that moves entries from another session of this keeper to the session that commits it.
     ///
-    /// They keep their positions and their first tokens. Their keys may change, or stay those of the other session.
+    /// The entries keep their positions and their first tokens. Whether they keep their keys depends on the store.
     pub(super) fn moving(name: &Name, owner: &Owner, entries: &[Entry], text: Option<&Arc<str>>) -> Self {
         let replacement = |entry: &Entry| NewEntry {
             text: text.cloned(),
@@ -242,13 +280,14 @@ impl NameChange {
             add: entries.iter().map(replacement).collect(),
             remove: entries.to_vec(),
             is_move: true,
-            // A repeat is refused if the first request has changed the keys. Its snapshot then confirms the move.
+            // If the first request has moved the entries to new keys, the condition of a retry fails. The retry's
+            // snapshot is then the only evidence of the move, so no crash may undo what it shows.
             must_be_durable: true,
             ..Self::for_owner(name, owner)
         }
     }
 
-    /// A change that is refused if the record is no longer that of the snapshot.
+    /// A change with the condition that the record is still the same as in `snapshot`: the start of a compare-and-set.
     pub(super) fn based_on(snapshot: &Snapshot) -> Self {
         Self {
             if_record: Some(snapshot.record.as_ref().map(|record| record.version)),
@@ -257,7 +296,10 @@ impl NameChange {
     }
 }
 
-/// An entry to add. Its key is new even if the owner id had an entry before, so that a late removal cannot hit it.
+/// An entry to add.
+///
+/// It gets a new `Entry::key` even if the owner id had an entry before. So a delayed removal of that earlier entry
+/// cannot remove this one.
 #[derive(Clone, Debug)]
 pub(crate) struct NewEntry {
     /// An owner id, or the id of a single permit.
@@ -265,7 +307,8 @@ pub(crate) struct NewEntry {
     pub(crate) role: Role,
     /// The candidate of an election, or the description of a process.
     pub(crate) text: Option<Arc<str>>,
-    /// The position of the entry that this one converts or belongs to. Other entries go to the end of the queue.
+    /// The position to take in the queue, such as that of the entry which an upgrade replaces. `None` is the queue's
+    /// end.
     pub(crate) position: Option<i64>,
 }
 
@@ -292,7 +335,7 @@ impl NewEntry {
 /// The reply to a transaction.
 #[derive(Debug)]
 pub(crate) struct Committed {
-    /// False if a condition refused the transaction.
+    /// False if a condition failed, so that nothing was written.
     pub(crate) is_applied: bool,
     /// One for each change, in their order.
     pub(crate) snapshots: Vec<Snapshot>,
@@ -301,8 +344,10 @@ pub(crate) struct Committed {
 /// Why a watch ended.
 #[derive(Debug)]
 pub(crate) enum WatchEvent {
-    /// The first watched entry was removed, and the others still existed then. The revision is that of the removal. It
-    /// may be 0 if the other entries have tokens of their own.
+    /// The first of the watched entries was removed, while the others still existed.
+    ///
+    /// `revision` is the name's revision at the removal. It may be 0 if the other entries have tokens of their own,
+    /// because it only serves to compute the tokens of a grant.
     FirstRemoved {
         revision: u64,
         /// Whether the store knows that no entry is left ahead of the last watched one.

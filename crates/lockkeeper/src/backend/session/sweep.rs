@@ -1,8 +1,13 @@
-//! Removes what has ended under names that no caller uses again: the marks of jobs, records and empty containers.
+//! The *sweep*: garbage collection of expired job marks, expired records, and empty parent nodes on ZooKeeper.
 //!
-//! A keeper sweeps only after it has stored a mark or a record itself, so one that holds or waits sends nothing.
-//! Keepers do not coordinate this. Each visits names in a random order, and stops early if it finds little to remove.
-//! It visits more names than it has written to, so the leftovers stay in proportion to the names in use.
+//! These things belong to no session, and the next caller of their name normally deletes them. If a name is never used
+//! again, they would stay forever. So keepers visit other names now and then, and remove what has expired there.
+//!
+//! A keeper sweeps only after it has stored a mark or a record itself, so one that only holds locks sends no extra
+//! requests. It sweeps in the background, and briefly when it closes.
+//!
+//! Keepers do not coordinate their sweeps. Each visits names in a random order, and stops early if it finds little to
+//! remove. A keeper visits more names than it has written to, so the leftovers stay in proportion to the names in use.
 
 use std::mem::take;
 use std::time::Duration;
@@ -18,7 +23,9 @@ use crate::base::lock;
 use crate::base::name::Name;
 use crate::engine::{Cursor, StepError};
 
+/// How long a session is in use before it first sweeps. A session that becomes idle earlier sweeps before it closes.
 pub(super) const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(30);
+/// The shortest time between two background sweeps of one keeper.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
 /// How many names are visited concurrently.
@@ -26,13 +33,16 @@ const NAMES_PER_ROUND: usize = 8;
 
 const PAUSE_PER_ROUND: Duration = Duration::from_millis(80);
 
-/// A sweep ends at the latest after this many pages and names that had nothing to remove.
+/// A sweep ends after this many *fruitless* visits: names that had nothing to remove. Each listed page also counts as
+/// one.
 const MAX_FRUITLESS_VISITS: usize = 100;
 
-/// The longest time by which a sweep delays the closing of a keeper. It needs about four round trips.
+/// The timeout of the sweep that runs when a keeper closes. That sweep needs about four round trips.
 const EXIT_SWEEP_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How many names a closing keeper lists on average, on a store without pages.
+/// How many names a closing keeper lists on average, on a store that cannot list in pages (ZooKeeper).
+///
+/// If there are more names, only a corresponding fraction of the closing keepers sweep.
 const NAMES_PER_EXIT: usize = 1_000;
 
 /// What a keeper has stored since its last sweep, and where that sweep ended.
@@ -45,13 +55,14 @@ pub(super) struct SweepState {
 }
 
 impl SessionEngine {
-    /// Records a write that can outlast its session.
+    /// Records that this keeper has written a mark or a record, which can outlast its session. That makes a sweep due.
     pub(super) fn note_lasting_write(&self, name: &Name) {
         let mut state = lock(&self.sweep_state);
         state.writes = state.writes.saturating_add(1);
         state.last_name = Some(name.clone());
     }
 
+    /// Sweeps if the keeper has stored something since its last sweep, and that sweep is long enough ago.
     pub(super) async fn sweep_in_background(&self, session: &dyn Session) {
         let writes = {
             let mut state = lock(&self.sweep_state);
@@ -68,7 +79,8 @@ impl SessionEngine {
         }
     }
 
-    /// Visits a few names, because the process may never run for long enough to sweep in the background.
+    /// Runs a short sweep while the keeper closes. A short-lived process, such as a cron job, never reaches a
+    /// background sweep.
     pub(super) async fn sweep_before_exit(&self) {
         let SweepState { writes, last_name, .. } = take(&mut *lock(&self.sweep_state));
         if let (1.., Some(name), Some(session)) = (writes, last_name, self.open_sessions().pop()) {
@@ -76,7 +88,7 @@ impl SessionEngine {
         }
     }
 
-    /// Visits the pages from where the last sweep ended.
+    /// Lists the names page by page and visits them, starting where the last sweep ended.
     async fn sweep(&self, session: &dyn Session, max_fruitless: usize) -> Result<(), StepError> {
         let mut fruitless = 0;
         while fruitless < max_fruitless {
@@ -100,16 +112,20 @@ impl SessionEngine {
     }
 }
 
-/// Visits one round of names for each of the `writes`, until a round removes nothing.
+/// The sweep of a closing keeper. `own` is the name that the keeper has written last.
+///
+/// It visits one round of names for each of the keeper's `writes`, and stops early after a round that removes nothing.
 async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Result<(), StepError> {
-    // If the listing is long, only one of several processes sweeps, and does the work of them all.
+    // Without pages, a listing of many names is expensive. So a keeper sweeps only with a probability of 1 in
+    // `processes`, and then visits that many times more names.
     let processes = 1 + session.count_unpaged().await? / NAMES_PER_EXIT;
     if fastrand::usize(..processes) > 0 {
         return Ok(());
     }
     let (mut names, next) = session.list("", Cursor::default()).await?;
     if next.is_some() {
-        // Every process would see the same first page. Earlier runs of this one have probably used similar names.
+        // There are several pages, and all processes would sweep only the first. So list a random prefix of the
+        // keeper's own name instead. Earlier runs of the same application have probably left similar names.
         let length = fastrand::usize(..own.as_str().chars().count());
         let prefix = String::from_iter(own.as_str().chars().take(length));
         names = session.list(&prefix, Cursor::default()).await?.0;
@@ -132,26 +148,29 @@ fn shuffled(names: &[String]) -> Vec<Name> {
     names
 }
 
-/// Returns how many of the names had nothing to remove.
+/// Cleans up the names concurrently. Returns how many of them had nothing to remove.
 async fn visit(session: &dyn Session, names: &[Name]) -> Result<usize, StepError> {
     let mut fruitless = 0;
     for result in join_all(names.iter().map(|name| remove_ended(session, name))).await {
         match result {
             Ok(true) => {}
             Err(error) if error.is_transient() => return Err(error),
-            // A name that refuses this user must not hide the others.
+            // If the server refuses access to one name, the sweep must still go on with the others.
             Ok(false) | Err(_) => fruitless += 1,
         }
     }
     Ok(fruitless)
 }
 
-/// Returns whether it removed anything. A name with a holder, a waiter or a valid mark is left to those.
+/// Removes what has expired under one name, and returns whether there was anything.
+///
+/// It skips a name that has a holder, a waiter or a valid mark, because the callers of that name will clean it up.
 async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepError> {
     if session.is_crowded(name).await? {
         return Ok(false);
     }
-    // An old state is harmless: no key is used twice, and a record is deleted only in the version that was read.
+    // The read may be out of date. No key is used twice, and a record is deleted only if it still has the version that
+    // was read. So an old state cannot lead to removing something new.
     let read = NameChange {
         may_lag: true,
         ..NameChange::of(name)

@@ -1,28 +1,36 @@
-//! Chooses the session for a lease. The servers expire only whole sessions, so each lease in use needs its own.
+//! Chooses which session serves a lease, or which session timeout to ask for. The session pool calls it.
+//!
+//! The servers expire only whole sessions, so a hold needs a session whose timeout matches its lease. An application
+//! that computes its leases could thus open any number of sessions. To prevent that, leases are rounded up to whole
+//! seconds. Once several sessions are open, further leases are rounded up to a *coarse* timeout: 2 s, 8 s, 32 s and so
+//! on.
 
 use std::iter::successors;
 use std::time::Duration;
 
 use crate::base::lease::{MAX_LEASE, whole_milliseconds};
 
-/// A shorter session would end at each small stall, and by default neither etcd nor ZooKeeper grants one.
+/// The shortest timeout to ask for. A shorter session would expire at each small stall, and by default neither etcd nor
+/// ZooKeeper grants one.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// With this many sessions, further leases are rounded up coarsely. That adds at most nine more.
+/// Once this many sessions are open, further leases are rounded up to a coarse timeout. That adds at most nine
+/// sessions.
 const MAX_EXACT_SESSIONS: usize = 6;
 
 /// The factor between two coarse timeouts.
 const COARSE_STEP: u32 = 4;
 
-/// The timeout that a session has asked for, and the one that it was granted or else the same.
+/// The timeout that a session has asked for, and the one that the servers have granted. While the session is still
+/// being opened, both are the requested timeout.
 pub(super) type SessionTimeouts = (Duration, Duration);
 
-/// The lease in whole seconds, because etcd has no finer ones. Similar leases thus share a session.
+/// Rounds a lease up to whole seconds, because etcd has no finer timeouts. Similar leases thus share a session.
 pub(super) fn rounded(lease: Duration) -> Duration {
     Duration::from_secs(whole_milliseconds(lease).div_ceil(1_000))
 }
 
-/// Returns the index of the session that serves a lease, or else the timeout of the one to open.
+/// Returns the index of the session that serves a lease. If none does, `Err` has the timeout of the session to open.
 pub(super) fn choose(
     sessions: impl ExactSizeIterator<Item = SessionTimeouts>,
     lease: Duration,
@@ -35,7 +43,8 @@ pub(super) fn choose(
         });
         longest = coarse.find(|step| *step >= shortest).unwrap_or(MAX_LEASE);
     }
-    // If the servers have adjusted a timeout, they would do the same to each one between the two.
+    // The servers may clamp a timeout. If a session asked for 60 s and got 40 s, a new session that asks for 50 s would
+    // get 40 s too. So a session suits every timeout between the requested and the granted one.
     let suits = |(asked, granted): SessionTimeouts| asked.min(granted) <= longest && shortest <= asked.max(granted);
     let suitable = sessions.enumerate().filter(|(_, timeouts)| suits(*timeouts));
     let best = suitable.min_by_key(|(_, (_, granted))| *granted);

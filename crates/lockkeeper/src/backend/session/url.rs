@@ -1,4 +1,4 @@
-//! The URLs of etcd and ZooKeeper.
+//! Parses the URLs of etcd and ZooKeeper into a `SessionConfig`. PostgreSQL has its own parser, in `postgres/config/`.
 
 use super::config::SessionConfig;
 use super::path;
@@ -13,7 +13,7 @@ pub(crate) struct UrlSyntax {
     /// The application protocol that a TLS handshake announces.
     alpn: Option<&'static str>,
     default_port: u16,
-    /// The parameters beside the common ones, in the order of the documentation.
+    /// The parameters that only this store has, in the order of the documentation.
     pub(crate) parameters: &'static [&'static str],
 }
 

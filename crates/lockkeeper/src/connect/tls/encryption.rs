@@ -1,4 +1,4 @@
-//! Encrypts a stream with rustls, and explains why that failed.
+//! Encrypts a stream with rustls, and turns TLS errors into messages that say what to do.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::error::{Error, TlsFault};
 impl TlsSettings {
     /// Checks the files and the provider, so that a bad configuration fails before the first connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        // The system's certificates take long to read, and are not needed here.
+        // Skip the system's root certificates. They are slow to load, and this check does not need them.
         self.config_with(Vec::new).map(drop)
     }
 
@@ -39,6 +39,7 @@ impl TlsSettings {
         provider().is_ok()
     }
 
+    /// Builds the rustls configuration for a new connection, from the current contents of the files.
     pub(crate) fn client_config(&self) -> Result<ClientConfig, Error> {
         self.config_with(|| rustls_native_certs::load_native_certs().certs)
     }
@@ -67,7 +68,7 @@ impl TlsSettings {
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
             Some((certificate, file)) => {
-                // The parser's message may quote the key.
+                // The parser's error is dropped, because its message may quote the private key.
                 let key = PrivateKeyDer::from_pem_slice(&read(file)?);
                 let key = key.map_err(|_| unusable(file, "no private key in PEM format"))?;
                 let config = builder.with_client_auth_cert(certificates(certificate)?, key);
@@ -82,7 +83,8 @@ impl TlsSettings {
         Ok(config)
     }
 
-    /// Converts an error of the stream to `server`. Returns `None` if it is not about TLS, such as a network failure.
+    /// Explains an I/O error on the connection to `server`. Returns `None` if it is not about TLS, as with a network
+    /// failure.
     pub(crate) fn cause(&self, server: &str, error: &io::Error) -> Option<Cause> {
         let error = error.get_ref()?.downcast_ref()?;
         let fault = classify(error);
@@ -104,7 +106,9 @@ impl TlsSettings {
     }
 }
 
-/// The process's own provider if it has installed one, or else that of the cargo feature. This installs none.
+/// Returns the cryptography provider that the application has installed, or else that of the cargo feature.
+///
+/// It never installs one, because that would affect all other users of rustls in the process.
 fn provider() -> Result<Arc<CryptoProvider>, Error> {
     let built_in: &[fn() -> CryptoProvider] = &[
         #[cfg(feature = "tls-ring")]
@@ -132,7 +136,9 @@ fn unusable(file: &Path, problem: &str) -> Error {
     invalid(format!("the TLS file {} cannot be used: {problem}", file.display()))
 }
 
-/// What to do if the error is about a certificate of X.509 version 1. Any extension makes OpenSSL write version 3.
+/// Returns advice if the error is about a certificate of X.509 version 1, which rustls does not accept.
+///
+/// The advice is to sign it again with `extension`, because any extension makes OpenSSL write version 3.
 fn version_advice(error: &rustls::Error, extension: &str) -> Option<String> {
     // rustls has no variant for this error.
     error.to_string().contains("UnsupportedCertVersion").then(|| {

@@ -1,7 +1,9 @@
 //! The TLS settings of all engines.
 //!
-//! Only a URL of PostgreSQL can turn the verification of certificates off. Files are read for each new connection, so a
-//! renewed certificate is used without a restart.
+//! This file reads the settings from a URL, and is part of every build. The encryption itself needs a TLS feature.
+//!
+//! Certificates are always verified, unless a PostgreSQL URL asks for less with `sslmode`. The files are read for each
+//! new connection, so a renewed certificate is used without a restart.
 
 #[cfg(feature = "tls-no-provider")]
 mod encryption;
@@ -38,12 +40,13 @@ pub(crate) struct TlsSettings {
     /// The application protocol to announce in the handshake.
     pub(crate) alpn: Option<&'static str>,
     pub(crate) certificate_check: CertificateCheck,
-    /// The store's URL scheme without TLS, for advice.
+    /// The store's URL scheme without TLS, such as `redis`. Error messages use it.
     plain_scheme: &'static str,
 }
 
 impl TlsSettings {
-    /// Reads the parameters `tls-*`. Returns `None` for a connection in plain text, which must not have any.
+    /// Reads the parameters `tls-*`. Returns `None` for a connection in plain text, and fails if such a URL has any of
+    /// them.
     pub(crate) fn read(
         parameters: &UrlParameters,
         plain_scheme: &'static str,
@@ -81,7 +84,7 @@ impl TlsSettings {
         })
     }
 
-    /// What to do about a port that does not speak TLS.
+    /// The advice for an error message, if the server's port does not speak TLS.
     pub(crate) fn plain_text_advice(&self) -> String {
         if self.plain_scheme == "postgres" {
             return "enable ssl on the server, or use sslmode=prefer".to_owned();
@@ -93,7 +96,7 @@ impl TlsSettings {
     }
 }
 
-/// In this build [`TlsSettings::read`] fails, so nothing calls these.
+/// Stubs for a build without TLS. There [`TlsSettings::read`] rejects an encrypted URL, so nothing calls them.
 #[cfg(not(feature = "tls-no-provider"))]
 impl TlsSettings {
     pub(crate) fn check(&self) -> Result<(), Error> {

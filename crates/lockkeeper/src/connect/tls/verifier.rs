@@ -1,4 +1,7 @@
-//! Verifies a server's certificate. Unlike rustls's own verifier, it accepts one that is itself listed as trusted.
+//! Verifies a server's certificate.
+//!
+//! It differs from rustls's own verifier in two ways. It accepts a certificate that is itself listed as trusted, such
+//! as a self-signed one. And it can check less than everything, as PostgreSQL's `sslmode` allows.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -13,10 +16,13 @@ use x509_cert::der::{Decode, Encode};
 
 use super::CertificateCheck;
 
-/// Whatever the check, the server must have the certificate's key, which channel binding needs.
+/// Verifies a certificate as far as `check` demands.
+///
+/// Even with no check, the server must prove that it has the certificate's private key. Channel binding relies on that.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) check: CertificateCheck,
+    /// The trusted certificates. The server may present one of these directly.
     pub(super) trusted: Vec<CertificateDer<'static>>,
     /// The same certificates, as authorities.
     pub(super) roots: RootCertStore,
@@ -36,7 +42,8 @@ impl ServerCertVerifier for ServerVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         let parsed = ParsedCertificate::try_from(certificate);
-        // `openssl req -x509` marks its certificate as an authority, and no chain may start with one.
+        // A certificate that is trusted directly needs no chain. The chain check would even reject it if it comes from
+        // `openssl req -x509`, which marks it as an authority.
         if self.trusted.contains(certificate) {
             check_dates(certificate, now)?;
         } else {
@@ -75,7 +82,10 @@ impl ServerCertVerifier for ServerVerifier {
 }
 
 impl ServerVerifier {
-    /// PostgreSQL's manual makes certificates of X.509 version 1, which rustls reads only as trust anchors.
+    /// Verifies a handshake signature with just the certificate's public key, as a fallback.
+    ///
+    /// The commands in PostgreSQL's manual create certificates of X.509 version 1. Rustls parses those only as trust
+    /// anchors, so its usual check of the signature fails.
     fn verify_by_key(
         &self,
         message: &[u8],

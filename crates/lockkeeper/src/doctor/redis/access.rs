@@ -1,7 +1,8 @@
-//! Finds the commands that a user lacks, and the objects that need them.
+//! Finds the commands that the URL's Redis user may not run, and reports which objects need them.
 //!
-//! A script's error does not say which command was forbidden, and a service's user may not read its own ACL rules. So
-//! the doctor sends each command by itself, on a key of its own.
+//! Trying a lock would not find them all, because some commands run only under contention. Reading the ACL is no option
+//! either, because a service's user may not read its own rules. So the doctor sends each command that `permissions.rs`
+//! lists, on a key that no other client uses.
 
 use std::collections::BTreeSet;
 
@@ -17,16 +18,16 @@ use crate::doctor::report::Severity::{Note, Warning};
 use crate::engine::{MUTEX, Target};
 use crate::error::{Error, Refusal};
 
-/// A keeper works without these.
+/// The commands that are not checked, because a keeper works without them.
 const OPTIONAL: [&str; 2] = ["client|setname", "script|load"];
 
-/// Each object needs one of these two.
+/// The commands that delete a key. The check needs one of them to clean up after itself.
 const DELETING: [&str; 2] = ["unlink", "del"];
 
-/// Stands for the objects that need a command which no script runs.
+/// How the report names the affected objects if a command belongs to no particular object, such as `evalsha`.
 const EVERY_OBJECT: &str = "every object";
 
-/// No command of the library needs more.
+/// The most arguments that any checked command requires.
 const MAX_ARGUMENTS: usize = 4;
 
 /// The masters that replied to the diagnosis.
@@ -53,6 +54,7 @@ impl Masters {
         out
     }
 
+    /// Adds one finding that lists the missing commands, and the objects that need them.
     fn report(&self, missing: &BTreeSet<&str>, out: &mut Findings) {
         let rules = Vec::from_iter(missing.iter().map(|command| format!("+{command}"))).join(" ");
         let objects = BTreeSet::from_iter(missing.iter().flat_map(|command| self.objects_that_need(command)));
@@ -101,9 +103,13 @@ async fn missing_on<'a>(
     Ok(missing)
 }
 
-/// Sends a command with as few arguments as it accepts, because the server counts them before it checks permissions.
+/// Sends a command to find out whether the user may run it.
 ///
-/// Each argument is the target's key, or its channel for pub/sub. Most commands refuse that, after the check.
+/// Redis checks the number of arguments before it checks permissions. So this adds one argument after another, until
+/// the server stops complaining about their number.
+///
+/// Each argument is the target's key, or its channel for pub/sub. Most commands then fail with a syntax error or the
+/// like. That does no harm, because such an error comes after the permission check.
 async fn try_command(connection: &AdminConnection, command: &str, target: &Target) -> Result<(), Error> {
     let is_pubsub = command.ends_with("subscribe") || command.ends_with("publish");
     let argument = if is_pubsub {
@@ -122,7 +128,7 @@ async fn try_command(connection: &AdminConnection, command: &str, target: &Targe
     Ok(())
 }
 
-/// Whether Redis refused a command, rather than a key or a channel.
+/// Whether the error says that the command itself is forbidden or unknown. A forbidden key or channel does not count.
 fn lacks_command(error: &Error) -> bool {
     let Error::Refused { refusal, detail, .. } = error else {
         return false;

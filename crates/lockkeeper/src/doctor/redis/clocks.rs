@@ -1,4 +1,7 @@
-//! Checks of the servers' clocks. All times are in microseconds.
+//! The doctor's checks of the Redis servers' clocks.
+//!
+//! Redis expires locks by its clock, and fencing tokens come from that clock too. So a clock that is corrected later,
+//! or a failover to a replica with another time, can end a lease early. All times here are in microseconds.
 
 use super::facts::ServerFacts;
 use super::tokens::LeadingMark;
@@ -7,9 +10,11 @@ use crate::doctor::report::Severity::Warning;
 
 /// The tolerated difference between the server's clock and the local one.
 const MAX_OFFSET: u64 = 1_000_000;
-/// The tolerated difference between master and replica. It must be below the holders' margin of at most a second.
+/// The tolerated difference between master and replica. A promoted replica whose clock is ahead expires locks early by
+/// that much. So the difference must stay below the holders' margin, which is at most a second by default.
 const MAX_REPLICA_OFFSET: u64 = 500_000;
 
+/// Compares the server's clock with this machine's, and with those of its replicas.
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     if let Some(offset) = facts.clock_offset.filter(|offset| offset.unsigned_abs() > MAX_OFFSET) {
         let offset = describe(offset);
@@ -29,6 +34,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     }
 }
 
+/// Warns if the fencing tokens are ahead of the server's clock (`tokens.rs`).
 pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
     if let Some(LeadingMark { key, lead }) = &facts.leading_mark {
         let found = format!(
@@ -47,7 +53,7 @@ pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
     }
 }
 
-/// A time difference with the word for its sign: "1.250 s behind".
+/// Formats a time difference with its direction, as in "1.250 s behind".
 fn describe(micros: i64) -> String {
     let millis = micros.abs() / 1000;
     let direction = if micros > 0 { "ahead of" } else { "behind" };

@@ -1,4 +1,8 @@
-//! Checks of a cluster as a whole.
+//! The doctor's checks of a Redis cluster as a whole.
+//!
+//! The nodes in the URL are the *seeds*. The doctor reads the slot map from them to find all masters, and diagnoses
+//! each master like a single server. This file adds the checks that concern several shards, such as slots without a
+//! master.
 
 use futures_util::future::join_all;
 
@@ -41,6 +45,8 @@ fn report_unreachable(error: &str, out: &mut Findings) {
         );
 }
 
+/// Checks that every slot is served, and what the failure of a shard would do.
+///
 /// `silent` has the addresses of the seeds that returned no slot map.
 fn check_cluster(map: &SlotMap, silent: &[String], reached: &[ServerFacts]) -> Findings {
     let mut out = Findings::default();

@@ -1,4 +1,8 @@
-//! Collects what a server reports about itself, and what the client can measure.
+//! Collects the facts about one Redis server, from which the doctor's checks derive their findings.
+//!
+//! Some facts are replies, as to `HELLO`, `INFO` and `CONFIG GET`. Others are measured, such as the offset of the
+//! server's clock. An ACL or a provider often forbids some of the commands. Most facts are then simply left empty, and
+//! the diagnosis goes on without them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -74,19 +78,23 @@ pub(super) struct ServerFacts {
     pub(super) cluster_info: ReplyFields,
     /// The number of enabled users, if all of them may publish on every channel.
     pub(super) unrestricted_publishers: Option<usize>,
-    /// The distinct run ids that connections to this address reported.
+    /// The distinct run ids that connections to this address reported. More than one means that it leads to several
+    /// servers.
     pub(super) run_ids: Vec<String>,
+    /// Whether the keys behind this address are spread over several servers.
     pub(super) sharding: Sharding,
     /// How many microseconds the server's clock is ahead of this machine's.
     pub(super) clock_offset: Option<i64>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
+    /// Set if the fencing tokens are ahead of the server's clock (`tokens.rs`).
     pub(super) leading_mark: Option<LeadingMark>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
 }
 
 impl ServerFacts {
+    /// Connects to the server, and collects all its facts.
     pub(super) async fn gather(config: &RedisConfig) -> Result<Self, Error> {
         let connection = &AdminConnection::open(config).await?;
         let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
@@ -153,7 +161,9 @@ impl ServerFacts {
     }
 }
 
-/// The run ids that several connections report. They differ behind a load balancer.
+/// Opens a few more connections, and returns the distinct run ids that they report.
+///
+/// Each Redis process has its own run id, so several ids reveal a load balancer in front of several servers.
 async fn distinct_run_ids(config: &RedisConfig, info: &ReplyFields) -> Vec<String> {
     let mut run_ids = Vec::from_iter(info.text("run_id").map(str::to_owned));
     for _ in 0..EXTRA_CONNECTIONS {
@@ -175,7 +185,8 @@ async fn read_settings(connection: &AdminConnection) -> Result<ReplyFields, Erro
     Ok(settings)
 }
 
-/// The number of enabled users. `None` if one of them has restricted channels, or if `ACL LIST` is refused.
+/// Returns the number of enabled users, if all may publish on every channel. `None` if one of them has restricted
+/// channels, or if `ACL LIST` is refused.
 async fn unrestricted_publishers(connection: &AdminConnection) -> Option<usize> {
     let reply = connection.request(cmd("ACL").arg("LIST")).await;
     let mut users: Vec<_> = reply.ok()?.as_sequence()?.iter().map(any_text).collect();
@@ -205,6 +216,7 @@ async fn replica_clocks(master: &AdminConnection) -> Vec<(String, i64)> {
     offsets
 }
 
+/// How many microseconds the server's clock is ahead of this machine's, beyond what network latency can explain.
 #[allow(clippy::disallowed_methods, reason = "the offset is only reported")]
 async fn clock_offset(connection: &AdminConnection) -> Result<Option<i64>, Error> {
     let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
@@ -213,7 +225,10 @@ async fn clock_offset(connection: &AdminConnection) -> Result<Option<i64>, Error
     Ok(server_time(connection).await?.map(|time| lead(time, before, now())))
 }
 
-/// How far `time` is ahead of a clock that was read before and after it, or 0 if it lies between the readings.
+/// How far a remote clock is ahead of a reference clock, or behind it if the result is negative.
+///
+/// `time` was read from the remote clock at some moment between the readings `before` and `after` of the reference
+/// clock. If it lies between them, latency explains the difference, and the result is 0.
 fn lead(time: i64, before: i64, after: i64) -> i64 {
     (time - after).max(0) + (time - before).min(0)
 }

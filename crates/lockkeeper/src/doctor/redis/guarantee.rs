@@ -1,9 +1,13 @@
-//! Classifies a deployment by the best guarantee that it can give.
+//! Chooses the best guarantee that a Redis deployment can give, from its persistence and replication.
+//!
+//! The ids, such as `P1`, are the rows of the table in `guide/failover.md`. Several constants share an id if they
+//! describe variants of one row.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::isolation::stops_when_isolated;
 use crate::doctor::report::Guarantee;
 
+/// All ids, for the test that finds each of them in the guide.
 #[cfg(test)]
 pub(super) const IDS: [&str; 9] = [
     MEMORY_ONLY.id,
@@ -115,6 +119,7 @@ pub(super) fn of_cluster(reached: &[ServerFacts], masters: usize) -> Guarantee {
     if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
 }
 
+/// Whether the URL's `replicas=N` makes each grant wait for all known replicas, and for at least one.
 fn all_replicas_confirm(facts: &ServerFacts) -> bool {
     u64::from(facts.config.replicas) >= facts.known_replicas().max(1)
 }

@@ -1,10 +1,11 @@
-//! Diagnoses a deployment: which guarantee it gives, and what weakens that guarantee.
+//! The doctor for Redis, which finds out what a deployment guarantees, and which settings weaken that guarantee.
 //!
 //! [`facts`] queries a server. The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`]
 //! turn these facts into findings, without any I/O.
 //! [`quorum`] and [`cluster`] check several masters together. [`guarantee`] classifies the deployment.
 //!
-//! [`permissions`] knows what a user needs, and [`access`] finds out what this user lacks.
+//! [`permissions`] lists the ACL permissions that Lockkeeper needs, and [`access`] finds out which of them the URL's
+//! user lacks.
 
 mod access;
 mod clocks;
@@ -53,8 +54,8 @@ type Diagnosed = (Vec<Diagnosis>, Masters);
 
 /// Checks which guarantee a deployment gives, and what weakens it. This only reads.
 ///
-/// For a quorum or a cluster, the first diagnosis covers the whole deployment. One for each master follows, including
-/// cluster masters that the URL does not name. An unreachable master is then a finding, not an error.
+/// For a quorum or a cluster, the first diagnosis covers the whole deployment. A diagnosis of each master follows,
+/// including cluster masters that the URL does not name. An unreachable master is then a finding, not an error.
 pub(super) async fn diagnose(deployment: Deployment) -> Result<Diagnosed, Error> {
     match deployment {
         Deployment::One(config) => {
@@ -66,7 +67,7 @@ pub(super) async fn diagnose(deployment: Deployment) -> Result<Diagnosed, Error>
     }
 }
 
-/// Returns the diagnosis, and the facts unless the server is too old.
+/// Queries one server and runs all checks on it. The facts are `None` if the server is too old to be queried.
 #[inline(never)]
 fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis, Option<ServerFacts>), Error>> {
     Box::pin(async move {
@@ -92,7 +93,8 @@ fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis,
 
 /// Diagnoses masters concurrently. Returns the diagnosis of the whole, followed by one for each master.
 ///
-/// `of_whole` gets the list of their addresses, and the facts of those that could be queried.
+/// `report_unreachable` adds the finding for a master that cannot be queried. `of_whole` builds the first diagnosis
+/// from the addresses of all masters, and the facts of those that replied.
 async fn diagnose_masters(
     masters: &[RedisConfig],
     report_unreachable: fn(&str, &mut Findings),
@@ -111,7 +113,9 @@ async fn diagnose_masters(
     with_masters(diagnoses, &reached)
 }
 
-/// Adds the masters, and to the first diagnosis the rule that confines a user to the URL's prefix on them.
+/// Returns the diagnoses together with the masters that replied.
+///
+/// The first diagnosis also gets the ACL rule that confines a user to the URL's prefix on those masters.
 fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagnosed {
     let is_sharded = |facts: &ServerFacts| {
         facts.config.of_cluster && parse_version(facts.program_and_version().1) >= Some((7, 0, 0))

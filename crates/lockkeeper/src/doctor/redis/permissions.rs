@@ -1,7 +1,11 @@
-//! The ACL permissions that each object and each kind of deployment needs, and the rule that grants them for a prefix.
+//! Lists the Redis ACL permissions that Lockkeeper needs, for each object and each kind of deployment.
 //!
-//! The commands come from the scripts, and the patterns from the keys. One test compares these tables with the guide's
-//! security chapter. Another runs all steps of each object as a user with exactly these permissions.
+//! The doctor uses the lists twice. It prints an ACL rule that confines a user to one prefix, and `access.rs` finds the
+//! commands that the current user lacks.
+//!
+//! An object's commands are derived from its Lua scripts, and its key patterns from the names of its keys. One test
+//! compares these tables with the guide's security chapter. Another runs all steps of each object as a user with
+//! exactly these permissions.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -26,6 +30,7 @@ pub(crate) const BASE: [(&str, &[&str]); 4] = [
 /// A condition on a server's configuration, and the commands that it adds.
 type DeploymentCommands = (fn(&RedisConfig) -> bool, &'static [&'static str]);
 
+/// The commands that only some deployments need.
 pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
     (|node| node.database != 0, &["select"]),
     (
@@ -37,10 +42,11 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
     (|node| node.replicas > 0, &["wait"]),
 ];
 
-/// The commands that sharded pub/sub replaces by those with an `s` in front.
+/// The commands that have another name in sharded pub/sub, such as `spublish` for `publish`.
 const UNSHARDED: [&str; 3] = ["publish", "subscribe", "unsubscribe"];
 
-/// The table row that only operators need. `SCAN` reveals all key names, regardless of the user's key patterns.
+/// The label of the row in [`OBJECT_NEEDS`] that only operators need. `SCAN` reveals all key names, regardless of the
+/// user's key patterns.
 pub(crate) const LISTING: &str = "listing names";
 
 /// The commands that one object needs in addition to [`BASE`].
@@ -82,7 +88,9 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
 pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<String> {
     let node = nodes.first().filter(|node| !node.prefix.as_str().is_empty())?;
     let (mut keys, mut channels) = (BTreeSet::new(), BTreeSet::new());
-    // No prefix has a control character, so this one shows where the name starts. A hash tag changes the helper keys.
+    // Find the patterns by building all keys for the placeholder name `\0`. No prefix has a control character, so the
+    // text before `\0` is the fixed start of a key. Names with a hash tag get differently formed helper keys, so both
+    // forms are built.
     for name in ["\0", "\0{tag}"] {
         let name = node.prefix.name(name).ok()?;
         for spec in all_specs() {
@@ -96,7 +104,7 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
     }
     let pattern = |key: &String| key.split('\0').next().unwrap_or_default().to_owned() + "*";
     let channels: BTreeSet<_> = channels.iter().map(pattern).collect();
-    // Scripts get channel names as keys.
+    // Scripts receive channel names as keys, so each channel needs a key pattern too.
     let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
     keys.extend([&any_clock_key, PROBE_PREFIX, RECORD_PREFIX].map(|start| format!("{start}*")));

@@ -1,4 +1,8 @@
-//! Checks of a quorum as a whole, and of each of its nodes.
+//! The doctor's checks of a quorum of independent Redis masters, as a whole and node by node.
+//!
+//! A lock needs the grants of a majority of the nodes. A node that has restarted may have forgotten its locks, so its
+//! grants do not *count* for a while, which is its *quarantine*. A node that the URL declares `durable` syncs every
+//! write to disk, and needs no quarantine.
 
 use super::facts::ServerFacts;
 use super::{Diagnosed, Diagnosis, diagnose_masters, guarantee};
@@ -23,6 +27,7 @@ fn report_unreachable(error: &str, out: &mut Findings) {
         .remedy("Start the node if it is down. If it runs, check the cause above: a restart suspends its votes.");
 }
 
+/// Checks that enough nodes count for a majority, and that no server is listed twice.
 fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findings {
     let mut out = Findings::default();
     let counting = reached.iter().filter(|facts| counts(facts)).count();
@@ -51,7 +56,7 @@ fn counts(facts: &ServerFacts) -> bool {
     !facts.is_replica() && (facts.config.durable || facts.uptime_secs() >= Some(quarantine_secs))
 }
 
-/// Checks that a quorum node counts, and that it cannot lose locks unnoticed.
+/// Checks that a quorum node counts, and that it cannot lose locks unnoticed. Does nothing for other servers.
 pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
     let Some(quarantine) = facts.config.quorum_quarantine else {
         return;

@@ -1,4 +1,8 @@
-//! Checks of a master's replicas, and of what a failover would do.
+//! The doctor's checks of a Redis master's replicas, and of what a failover would do to its locks.
+//!
+//! Replication is asynchronous, so a promoted replica may lack a lock. Two settings reduce that risk. With `replicas=N`
+//! in the URL, the client waits until N replicas have *confirmed* each grant. With `min-replicas-to-write`, a master
+//! that is cut off from its replicas stops granting. Both make locks unavailable while too few replicas are connected.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::isolation::{isolated_write_secs, stops_when_isolated};
@@ -43,10 +47,12 @@ pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
             .why("If another replica is promoted, it can grant the lock again while its holder is still working.")
             .remedy("Set replicas= in the URL to the number of replicas that can be promoted.");
     }
-    // With confirmation, the grants of an isolated master fail anyway.
+    // An old master that is cut off from its replicas should stop granting. With `replicas=N` that needs no setting,
+    // because no replica would confirm its grants.
     let settings = &facts.settings;
     if confirming == 0 && !stops_when_isolated(&settings.0) {
-        // Even if the settings are hidden, INFO shows whether there is a limit. Only its length is unknown then.
+        // If `CONFIG GET` is forbidden, `INFO` still helps. It has `min_slaves_good_slaves` only if the min-replicas
+        // settings are in effect. Only the allowed lag is unknown then.
         let may_stop = facts.info.is_empty() || facts.info.text("min_slaves_good_slaves").is_some();
         let is_unknown = may_stop && settings.text("min-replicas-max-lag").is_none();
         let (severity, accepts) = if is_unknown {

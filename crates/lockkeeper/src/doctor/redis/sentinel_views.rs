@@ -1,4 +1,4 @@
-//! Collects each sentinel's view of the master.
+//! Asks each sentinel in the URL what it knows about the master. `sentinels.rs` checks the replies.
 
 use std::collections::BTreeMap;
 

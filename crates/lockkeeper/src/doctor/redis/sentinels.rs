@@ -1,4 +1,7 @@
-//! Checks that the sentinels can perform a failover, and that the client would follow it.
+//! The doctor's checks that the sentinels can perform a failover, and that the client would follow it.
+//!
+//! The client accepts the master that a majority of the sentinels *in its URL* names. So the URL should list all
+//! sentinels, and enough of them must be up. `sentinel_views.rs` collects their replies.
 
 use super::facts::ServerFacts;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
@@ -8,6 +11,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };
     let views = &survey.views;
     let configured = views.len() + survey.refused + survey.silent.len();
+    // The sentinels may know of others that the URL does not list.
     let total = views.iter().map(|view| view.others + 1).fold(configured, usize::max);
     if !survey.silent.is_empty() {
         let found = format!("these sentinels do not reply: {}", survey.silent.join(", "));

@@ -1,10 +1,13 @@
-//! Checks of a single server: its address, persistence, memory and security.
+//! The doctor's checks of a single Redis server: its address, persistence, memory and security.
+//!
+//! Each function looks at the facts that `facts.rs` has collected, and adds findings. None sends a request.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::connection::sharding::Sharding;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 
+/// The default lease. If the server started less than this long ago, locks from before the restart may still be in use.
 const DEFAULT_LEASE_SECS: u64 = 30;
 
 /// Checks that the address leads directly to one master.
@@ -91,10 +94,10 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
 pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
     let ServerFacts { settings, info, .. } = facts;
     let policy = settings.text("maxmemory-policy").or(info.text("maxmemory_policy"));
-    let timeout = info.number("maxmemory").filter(|timeout| *timeout > 0);
+    let limit = info.number("maxmemory").filter(|limit| *limit > 0);
     if let Some(policy) = policy.filter(|policy| *policy != "noeviction") {
         let found = format!("the server evicts keys (maxmemory-policy {policy})");
-        let finding = if timeout.is_some() {
+        let finding = if limit.is_some() {
             out.add(Serious, "eviction", &found)
                 .why("When memory runs short, held locks are evicted. They have a TTL, so every policy affects them.")
         } else {
@@ -104,11 +107,11 @@ pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
         finding
             .remedy("Set maxmemory-policy noeviction, or follow the guide on moving locks to a server of their own.");
     }
-    if let (Some(timeout), Some(used)) = (timeout, info.number("used_memory"))
-        && used > timeout / 10 * 9
+    if let (Some(limit), Some(used)) = (limit, info.number("used_memory"))
+        && used > limit / 10 * 9
     {
-        let found = format!("the server uses {used} of {timeout} bytes of memory");
-        out.add(if used >= timeout { Serious } else { Warning }, "memory", &found)
+        let found = format!("the server uses {used} of {limit} bytes of memory");
+        out.add(if used >= limit { Serious } else { Warning }, "memory", &found)
             .why("A full server grants no new locks. Renewal and release still work.")
             .remedy("Raise maxmemory, or find out what uses the memory.");
     }
@@ -126,7 +129,7 @@ pub(super) fn check_security(facts: &ServerFacts, out: &mut Findings) {
             .why("An eavesdropper can read passwords and owner ids, and use them to release locks.")
             .remedy("Use rediss://.");
     }
-    // With a single user there is nothing to isolate.
+    // Open channels matter only with several users, of which one could forge the messages of another.
     if let Some(users @ 2..) = facts.unrestricted_publishers {
         let found = format!("all {users} users of this server may publish on every channel");
         out.add(Warning, "open-channels", &found)

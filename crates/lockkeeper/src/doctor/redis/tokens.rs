@@ -1,4 +1,8 @@
-//! Finds out whether the fencing tokens of all names lead the server's clock.
+//! Finds out whether the fencing tokens are ahead of the server's clock.
+//!
+//! Tokens normally equal the server's time. The *clock key* stores the latest time that was used, called its *mark*, so
+//! that tokens keep rising if the clock steps back (`backend/recipes/store/token.rs`). While the mark is ahead of the
+//! clock, losing that key would make the tokens of all names go down. `clocks.rs` warns of that.
 
 use std::time::Duration;
 
@@ -22,7 +26,8 @@ pub(super) struct LeadingMark {
 }
 
 impl LeadingMark {
-    /// Reads the marks of the URL's prefix. `None` if none leads, or if they cannot be read.
+    /// Reads the clock keys of the URL's prefix. Returns `None` if no mark is ahead of the clock, or the keys cannot be
+    /// read.
     pub(super) async fn find(connection: &AdminConnection, sharding: Sharding) -> Option<Self> {
         let keys = clock_keys(connection, sharding).await;
         let mut marks = Vec::new();
@@ -42,7 +47,8 @@ impl LeadingMark {
         let (mark, key) = marks.into_iter().max()?;
         // The clock is read last, so a grant in the meantime cannot look like a lead.
         let now = time_reply(&connection.request(&cmd("TIME")).await.ok()?)?;
-        // The clocks of a quorum's nodes move each other's marks a little.
+        // Tolerate a small lead. A quorum writes each token back to its nodes, which can move one node's mark to
+        // another node's time.
         (mark > now + MAX_MARK_STEP).then(|| Self {
             key: key.clone(),
             lead: Duration::from_micros(mark - now),
@@ -57,7 +63,8 @@ async fn clock_keys(connection: &AdminConnection, sharding: Sharding) -> Vec<Str
     if sharding != Sharding::BySlot {
         return vec![[CLOCK_KEY, prefix].concat()];
     }
-    // The map only saves requests. A proxy has none, and a node may have several addresses.
+    // Each slot has its own clock key. The slot map only serves to skip the slots of other masters. It is ignored
+    // unless this server is in it, because a proxy has no map, and a node may appear there under another address.
     let is_own = |(host, port): &(String, u16)| node.at(host, *port).server() == node.server();
     let map = SlotMap::read(node)
         .await
@@ -69,8 +76,9 @@ async fn clock_keys(connection: &AdminConnection, sharding: Sharding) -> Vec<Str
     slots.map(|slot| clock_key_in(slot, prefix)).collect()
 }
 
+/// Parses the reply to `ZMSCORE` as a mark.
 fn score(reply: &Value) -> Option<u64> {
     let score: f64 = redis::from_redis_value_ref(reply.as_sequence()?.first()?).ok()?;
-    // A mark is a whole number of microseconds. Any other score is none.
+    // A mark is a whole number of microseconds. Any other score fails to parse, and is ignored.
     score.to_string().parse().ok()
 }

@@ -1,4 +1,9 @@
-//! Diagnoses etcd or ZooKeeper: each member by itself, and their number.
+//! The doctor's checks that etcd and ZooKeeper have in common.
+//!
+//! Both stores run on several servers, the *members*, which together are the *ensemble*. They work only while a
+//! majority of the voting members is up. `etcd.rs` and `zookeeper.rs` ask one member about itself. From those facts,
+//! this file checks how many more members may fail, whether all belong to one ensemble, and whether the connection is
+//! secure.
 
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
@@ -10,7 +15,7 @@ use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Diagnosis, Findings, Guarantee, SettingsReport, counted};
 use crate::engine::{Cause, StepError};
 
-/// What a member reports about itself and its ensemble, as far as it lets this user know.
+/// What a member reports about itself and its ensemble. A fact is `None` if the member has not revealed it.
 #[derive(Default)]
 pub(super) struct MemberFacts {
     /// The program and its version.
@@ -55,7 +60,8 @@ pub(super) enum MemberRole {
 
 /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
 ///
-/// `survey` asks the member at an index in the URL about itself.
+/// `survey` queries one member, given its index in the URL. `session` opens a session and checks it. All of these run
+/// concurrently.
 pub(super) async fn diagnose<'a>(
     config: &SessionConfig,
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
@@ -77,7 +83,7 @@ pub(super) async fn diagnose<'a>(
     let mut out = Findings::default();
     match session {
         Ok((timeout, findings)) => (summary, out) = (format!("{summary}, session timeout {timeout:?}"), findings),
-        // The trials report this error.
+        // No session could be opened although a member is serving. The trials will get the same error, and report it.
         Err(_) if !serving.is_empty() => {}
         Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
         Err(_) => out
@@ -97,7 +103,10 @@ pub(super) async fn diagnose<'a>(
     Ok(([whole].into_iter().chain(members).collect(), true))
 }
 
-/// Checks how many more members may fail. Of the `listed` ones in the URL, `serving` have replied.
+/// Checks how many more members may fail.
+///
+/// The ensemble has `voters` voting members. The URL names `listed` members, of which `serving` have replied and have a
+/// leader.
 fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) {
     let majority = voters / 2 + 1;
     let failed = listed - serving;
@@ -120,6 +129,10 @@ fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) 
     }
 }
 
+/// Checks that all members in the URL belong to one ensemble.
+///
+/// etcd reports a cluster id, which must be the same on all. Without such ids, a second leader reveals a second
+/// ensemble.
 fn check_unity(serving: &[&MemberFacts], out: &mut Findings) {
     let leaders = serving.iter().filter(|facts| facts.role == Some(MemberRole::Leader));
     let ids: Vec<_> = serving.iter().filter_map(|facts| facts.cluster_id).collect();
@@ -165,6 +178,7 @@ const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
     }
 }
 
+/// Builds the diagnosis of one member from its address and the result of its survey.
 fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagnosis {
     let mut facts = match facts {
         Ok(facts) => facts,

@@ -1,4 +1,6 @@
-//! Checks one member of etcd.
+//! Queries one member of an etcd cluster for the doctor, and checks its version and its alarms.
+//!
+//! `consensus.rs` combines the results of all members.
 
 use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::session::config::SessionConfig;
@@ -7,6 +9,7 @@ use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Findings, parse_version};
 use crate::engine::StepError;
 
+/// Asks the member at this index in the URL about its role, its version and its cluster.
 pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<MemberFacts, StepError> {
     let mut facts = MemberFacts::new("etcd", "P9");
     let Some(replies) = member::query(config, index).await? else {
@@ -41,6 +44,7 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
     Ok(facts)
 }
 
+/// Warns of the versions that can confirm the renewal of a lease which they have just revoked.
 fn check_version(version: &str, out: &mut Findings) {
     let Some(numbers) = parse_version(version) else { return };
     if matches!(numbers, (3, ..4, _) | (3, 4, ..38) | (3, 5, ..23) | (3, 6, ..5)) {

@@ -1,6 +1,8 @@
-//! Checks the settings of a store with sessions.
+//! The doctor's checks for the stores with sessions: etcd, ZooKeeper and PostgreSQL.
 //!
-//! [`consensus`] judges etcd and ZooKeeper by what their members report. [`postgres`] judges a primary and its standbys.
+//! This file builds a keeper for the store, and has the check that all three share, which opens a session.
+//! [`consensus`] diagnoses etcd and ZooKeeper from what their members report. [`postgres`] diagnoses a primary and its
+//! standbys.
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod consensus;
@@ -27,7 +29,7 @@ use crate::engine::{Engine, ProcessRequest, StepError};
 use crate::error::Error;
 use crate::keeper::KeeperBuilder;
 
-/// The timeout that a session was granted, and the findings about it.
+/// The timeout that the servers granted to the doctor's session, and the findings about that session.
 type SessionFacts = (Duration, Findings);
 
 /// Returns the diagnosis of the whole deployment, followed by those of its members.
@@ -66,7 +68,10 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
     diagnoses.map_err(|error| error.into_nameless_error("connecting"))
 }
 
-/// Checks the session's timeout and its process record.
+/// Opens a session for the default lease, and checks two things.
+///
+/// The servers should grant the timeout that was asked for. They should also have stored the *process record*, from
+/// which other clients learn a holder's host, pid and program.
 async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, StepError> {
     let granted = engine.session(DEFAULT_LEASE).await?.proof().timeout;
     let mut out = Findings::default();

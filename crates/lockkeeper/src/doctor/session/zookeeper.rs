@@ -1,4 +1,7 @@
-//! Checks one member of ZooKeeper.
+//! Queries one member of a ZooKeeper ensemble for the doctor, and checks its version.
+//!
+//! The node `/zookeeper/config` lists the voting members, and the command `srvr` returns the member's role and version.
+//! `consensus.rs` combines the results of all members.
 
 use std::sync::Arc;
 
@@ -15,8 +18,10 @@ use crate::doctor::report::Severity::{Note, Serious};
 use crate::doctor::report::parse_version;
 use crate::engine::StepError;
 
+/// The most that is read of the reply to `srvr`.
 const MAX_STATUS_BYTES: u64 = 4_096;
 
+/// Queries the member at this index in the URL, through a client that knows no other member.
 pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<MemberFacts, StepError> {
     let mut config = config.clone();
     config.members = vec![config.members.swap_remove(member)];
@@ -40,7 +45,8 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
     Ok(facts)
 }
 
-/// Sends the only four-letter command that is allowed by default.
+/// Sends `srvr` and returns its reply. It is the only one of ZooKeeper's four-letter commands that is allowed by
+/// default.
 async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<String, StepError> {
     let mut reply = Vec::new();
     let ask = async {
@@ -56,6 +62,7 @@ async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<
     }
 }
 
+/// Reads the member's role and version from its reply to `srvr`, and checks the version.
 fn add_status(status: &str, facts: &mut MemberFacts) {
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
     facts.role = field("Mode: ").map(|mode| match mode {

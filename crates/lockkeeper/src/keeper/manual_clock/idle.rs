@@ -1,7 +1,11 @@
 //! Detects when the tasks and threads that use a manual clock have nothing left to do.
 //!
-//! Moving the clock earlier would act like a stall of the process: a barrier would break for lack of a heartbeat, and a
-//! waiter would time out although the lock was free.
+//! An advance of the clock waits for that state before each move. If the clock moved while a task still had work, the
+//! task would see the same as after a stall of the process. A barrier would break for lack of a heartbeat, and a waiter
+//! would time out although the lock was free.
+//!
+//! Tokio cannot be asked whether all tasks are idle. So this module yields repeatedly, and watches counters that rise
+//! with any activity. If they stay the same over several yields, the tasks count as idle.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,22 +18,26 @@ use crate::service::parking::check_may_block;
 /// How long the clock waits for busy tasks, in real time.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for the rest of an advance that has reached [`BUSY_TIMEOUT`].
+/// The timeout of each further wait, once one wait of the same advance has reached [`BUSY_TIMEOUT`].
+///
+/// A task that never becomes idle would otherwise cost two seconds at each timer on the way.
 const REPEATED_BUSY_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The pause between two checks while another thread is busy.
 const BUSY_PAUSE: Duration = Duration::from_micros(20);
 
-/// How many yields in a row must pass without activity. Tokio does not reveal the run queue of the yielding thread.
+/// How many yields in a row must pass without activity.
+///
+/// One is not enough, because tokio does not reveal whether other tasks are still queued on the yielding thread.
 const QUIET_YIELDS: usize = 4;
 
-/// Fewer tasks than tokio runs during one yield.
+/// A low estimate of how many tasks tokio runs during one yield. A runtime with many tasks needs more quiet yields.
 const TASKS_PER_YIELD: usize = 32;
 
-/// The waits of one advance.
+/// Waits for idleness, before each move of the clock during one advance.
 pub(super) struct IdleWait<'a> {
     time: &'a ManualTime,
-    /// The runtime of the advancing future. `None` in a blocking call.
+    /// The runtime on which the advance itself runs. `None` in a blocking call.
     own: Option<Handle>,
     timeout: Duration,
 }
@@ -43,7 +51,7 @@ impl<'a> IdleWait<'a> {
         }
     }
 
-    /// Yields until everything else is idle, or the limit is reached.
+    /// Yields until everything else is idle, or the timeout is reached.
     pub(super) async fn wait(&mut self) {
         let tasks = self.own.as_ref().map_or(0, |own| own.metrics().num_alive_tasks());
         let (started, mut last, mut quiet) = (Instant::now(), None, 0);
@@ -59,7 +67,7 @@ impl<'a> IdleWait<'a> {
                 return;
             }
             if activity.is_none() {
-                // Tokio's timers are too coarse, and may be paused.
+                // Sleep on the thread, because tokio's timers are too coarse and may be paused.
                 std::thread::sleep(BUSY_PAUSE);
             }
         }
@@ -81,7 +89,8 @@ impl<'a> IdleWait<'a> {
 
     /// How often the workers of a runtime have parked and resumed, or `None` while they have other work.
     fn park_count(&self, runtime: &Handle) -> Option<u64> {
-        // The main future of a multi-threaded runtime is no task, and occupies no worker.
+        // The advance itself may keep one worker active, which must not count as other work. The exception is the main
+        // future of a multi-threaded runtime, which is not a task and runs on no worker.
         let occupies_worker = self.own.as_ref().is_some_and(|own| own.id() == runtime.id())
             && (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread || tokio::task::try_id().is_some());
         let metrics = runtime.metrics();

@@ -1,4 +1,7 @@
-//! A clock that a test moves by hand, with the timers that wait for it.
+//! A clock that a test moves by hand, so that it can expire leases and timeouts without sleeping.
+//!
+//! An embedded keeper registers its timers here instead of with tokio. An advance moves the clock from one due timer or
+//! renewal to the next. Before each move, it waits until the woken tasks have done their work (`idle.rs`).
 
 mod idle;
 
@@ -22,7 +25,7 @@ use crate::service::{Core, OnDrop};
 /// A clock for tests that moves only when you advance it.
 ///
 /// Pass a clone to [`KeeperBuilder::clock`](crate::KeeperBuilder::clock) and create an embedded keeper. Its leases,
-/// renewals and wait limits then follow this clock, as do those of its [peers](crate::Keeper::embedded_peer). For
+/// renewals and wait timeouts then follow this clock, as do those of its [peers](crate::Keeper::embedded_peer). For
 /// [jobs](crate::Job), the clock's zero is the Unix epoch, so every period begins there.
 ///
 /// Tokio's clock runs normally, so the test can also use a database pool or a socket. See the guide's chapter on
@@ -46,14 +49,17 @@ use crate::service::{Core, OnDrop};
 #[derive(Clone, Default)]
 pub struct ManualClock(Arc<ManualTime>);
 
+/// The state that the clones of a [`ManualClock`] share.
 #[derive(Default)]
 struct ManualTime {
+    /// The current time, in nanoseconds since the clock's zero.
     nanos: AtomicU64,
     /// How often the clock was read. Every lock call reads it, so this shows whether a keeper is at work.
     readings: AtomicU64,
     /// The timers by due time and serial number. Dropping a sender wakes its timer.
     timers: Mutex<BTreeMap<(Moment, u64), oneshot::Sender<()>>>,
     last_serial: AtomicU64,
+    /// The keepers that use this clock.
     cores: Mutex<Vec<Weak<Core>>>,
     /// The threads that are in a blocking call.
     threads: Mutex<Vec<Weak<ParkedThread>>>,
@@ -73,7 +79,8 @@ impl ManualClock {
     /// long advance has the effect of many short ones. A `span` of zero only lets the tasks run.
     ///
     /// The clock does not wait for a task's I/O or tokio timers. After two seconds of real time, it also stops waiting
-    /// for a task that never becomes idle. Concurrent advances overlap instead of adding up.
+    /// for a task that never becomes idle. Concurrent advances do not add up, because each counts its `span` from the
+    /// time at which it began.
     ///
     /// # Cancelling
     /// The clock stays at the time that it has reached.
@@ -128,6 +135,7 @@ impl ManualClock {
     fn move_to(&self, moment: Moment) {
         self.0.nanos.fetch_max(moment.as_nanos(), Ordering::SeqCst);
         for core in upgraded(&self.0.cores) {
+            // Reading a keeper's time runs its renewals that are due.
             core.now();
         }
         let mut timers = lock(&self.0.timers);
@@ -153,7 +161,8 @@ impl ManualClock {
                 let sender = lock(&self.0.timers).remove(&key);
                 drop(sender);
             });
-            // Read after registering, so that a concurrent advance is not missed.
+            // Read the clock only after registering the timer. In the other order, an advance in between would not wake
+            // it.
             if Moment::of(self) < moment {
                 let _ = fired.await;
             }

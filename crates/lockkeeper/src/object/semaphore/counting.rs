@@ -1,4 +1,7 @@
-//! The counting semaphore, whose permits have no lease.
+//! The handle of the counting semaphore, which is a bare counter on the server, like Redisson's `RSemaphore`.
+//!
+//! Its permits have no lease and no owner, so the caller gets no guard. An acquire still goes through a wait queue,
+//! which undoes the grant if the call is cancelled. A release simply adds to the counter.
 
 use std::time::Duration;
 
@@ -15,12 +18,13 @@ use crate::service::waiting::Polling;
 ///
 /// It is compatible with Redisson's `RSemaphore`, so Java services can share the permits.
 ///
-/// PostgreSQL, etcd and ZooKeeper refuse it with [`Error::Unsupported`], because its permits belong to no session.
+/// On PostgreSQL, etcd and ZooKeeper, its calls fail with [`Error::Unsupported`], because its permits belong to no
+/// session.
 ///
 /// **It is not crash safe.** Permits have no lease and no owner. If a process dies before releasing its permits, they
-/// are gone until you [add](Self::add_permits) them again. Releasing twice creates extra permits. Lockkeeper only
-/// undoes an acquisition that fails or is cancelled midway, if it reaches the server within a minute. Prefer
-/// [`Semaphore`](crate::Semaphore), whose permits are leased, unless you need to share an `RSemaphore`.
+/// are gone until you [add](Self::add_permits) them again. Releasing twice creates extra permits. Lockkeeper returns
+/// permits by itself only if their acquire has failed or was cancelled, and only if it can reach the server within a
+/// minute. Prefer [`Semaphore`](crate::Semaphore), whose permits are leased, unless you need to share an `RSemaphore`.
 ///
 /// The waiters of one process form a queue, but [`try_acquire`](Self::try_acquire) and other processes can overtake
 /// and starve them. A lost message delays a waiter by about 30 seconds, or by a second while the subscription is
@@ -66,7 +70,7 @@ impl Keeper {
         CountingSemaphore {
             queue: QueueRef::new(self, &COUNTING_SEMAPHORE, name.as_ref()),
             options: Options {
-                // The permits never expire. This only sets how long the client tries to undo a grant.
+                // The permits never expire. This lease only sets how long the client tries to undo a grant.
                 lease: Some(Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL))),
                 ..Options::default()
             },
@@ -75,7 +79,7 @@ impl Keeper {
 }
 
 impl CountingSemaphore {
-    /// Sets the time limit for acquiring. By default there is none. Zero means exactly one attempt.
+    /// Sets the wait timeout for acquiring. By default there is none. Zero means exactly one attempt.
     pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -92,10 +96,12 @@ impl CountingSemaphore {
     /// Acquiring zero permits succeeds immediately.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
-    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). A request that may have
-    ///   taken the permits also ends the call after 30 seconds without a reply, because the server forgets it soon after.
+    /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
+    ///   zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
+    ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). The
+    ///   call also fails if a request that may have taken the permits has had no reply for 30 seconds. The server
+    ///   forgets that request soon afterwards, so a later retry could take the permits twice.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] for the name or the number, before any request is sent.
@@ -103,7 +109,8 @@ impl CountingSemaphore {
     /// A semaphore with leased permits counts as another kind of object.
     ///
     /// # Cancelling
-    /// The caller leaves the queue. A late grant is released in the background.
+    /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
+    /// background.
     pub async fn acquire(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.waiting()?).await
     }
@@ -115,7 +122,7 @@ impl CountingSemaphore {
     /// server is never reported as busy.
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
+    /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_acquire(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.trying()?).await
     }

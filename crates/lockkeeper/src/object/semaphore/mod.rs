@@ -1,4 +1,7 @@
-//! The semaphore with leased permits.
+//! The handle and the guard of the semaphore whose permits are leased.
+//!
+//! Permits are acquired through a wait queue and renewed like a lock. `counting.rs` has the other kind of semaphore,
+//! whose permits have no lease. Both kinds read and change their number of permits through `operations.rs`.
 
 mod counting;
 mod operations;
@@ -28,10 +31,10 @@ const MAX_HELD: u32 = 1_000;
 /// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
 /// # Fairness
-/// The waiters of one process form a queue, so their small requests do not starve a large one. Only the first of them
-/// sends requests. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) takes any available permit,
-/// and on Redis so does the first waiter of another process. A steady stream of those can starve a waiter. On
-/// PostgreSQL, etcd and ZooKeeper, a waiter leaves enough permits for the processes that queued before it.
+/// The waiters of one process form a queue, so a call for many permits is not starved by later calls for few. Only the
+/// first waiter sends requests. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) takes any
+/// available permit, and on Redis so does the first waiter of another process. A steady stream of such calls can starve
+/// a waiter. On PostgreSQL, etcd and ZooKeeper, a waiter leaves enough permits for the processes that queued before it.
 ///
 /// # What it promises
 /// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses
@@ -40,10 +43,10 @@ const MAX_HELD: u32 = 1_000;
 /// permits are not exclusive.
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
-/// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed holder's permits become available after
-/// its [lease](crate::guide::consensus#sessions), and the counts may briefly include the permits of an attempt that is
-/// then refused. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the permits, and must be given the same
-/// total.
+/// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed holder's
+/// permits become available after its [lease](crate::guide::consensus#sessions), and the counts may briefly include the
+/// permits of an attempt that then finds the semaphore busy. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can
+/// share the permits, and must be given the same total.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -91,9 +94,9 @@ impl Semaphore {
 
     /// Declares the total number of permits, from 1 to 2^31 - 1.
     ///
-    /// Each attempt to acquire through this handle brings the server to that total, in the same request. So the first
-    /// acquire creates the semaphore, applies a changed number, or restores it after a data loss. A lower total takes
-    /// no permit from its holder. Callers then wait until fewer than `total` are held.
+    /// Each attempt to acquire through this handle sets the total on the server to this number, in the same request. So
+    /// the first acquire creates the semaphore, applies a changed number, or restores it after a data loss. A lower
+    /// total takes no permit from its holder. Callers then wait until fewer than `total` are held.
     ///
     /// The declaration overrides [`set_permits`](Self::set_permits) and all other changes of the total. The
     /// [guide](crate::guide::semaphores#the-number-of-permits) covers clients that disagree, as in a rolling deploy.
@@ -115,16 +118,18 @@ impl Semaphore {
     /// Acquires one permit, waiting until it is available.
     ///
     /// # Errors
-    /// - [`Error::TimedOut`] if the [wait limit](Self::max_wait) is reached, or [`Error::Busy`] if that limit is zero.
-    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
-    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
+    ///   zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
+    ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] before any request is sent: for the name, the lease, or a [declared total](Self::permits)
     ///   that is out of range or less than the call asks for.
     ///
     /// # Cancelling
-    /// The caller leaves the queue. A late grant is released in the background.
+    /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
+    /// background.
     pub async fn acquire(&self) -> Result<SemaphorePermit, Error> {
         self.acquire_many(1).await
     }
@@ -150,7 +155,7 @@ impl Semaphore {
     /// server is never reported as busy.
     ///
     /// # Cancelling
-    /// A late grant is released in the background.
+    /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_acquire(&self) -> Result<SemaphorePermit, Error> {
         self.try_acquire_many(1).await
     }
@@ -173,11 +178,12 @@ impl Semaphore {
         Ok(SemaphorePermit(inner))
     }
 
-    /// One permit, as a member of a multi lock.
+    /// Converts this handle into a member of a multi lock, which acquires one permit.
     pub(super) fn into_member(self) -> (QueueRef, Options) {
         (QueueRef(self.check(1).and(self.queue.0)), self.options)
     }
 
+    /// Checks the declared total, and that `permits` is at least one and exceeds neither that total nor [`MAX_HELD`].
     fn check(&self, permits: u32) -> Result<(), Error> {
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
         operations::checked(total)?;
@@ -219,7 +225,7 @@ impl Semaphore {
 
     /// Sets the total number of permits, including those that are held.
     ///
-    /// If more than that are held, the available number is negative until enough are released.
+    /// If more permits are held than the new total allows, the available number is negative until enough are released.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).

@@ -1,4 +1,6 @@
-//! Operations on the number of permits, shared by both kinds of semaphore.
+//! The operations that read or change the number of permits, shared by both kinds of semaphore.
+//!
+//! Each function sends one operation, and converts its reply. The public methods that call them have the documentation.
 
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ const MAX_PERMITS: u32 = i32::MAX.cast_unsigned();
 /// The maximum time to live of a semaphore: a year.
 const MAX_TTL_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
+/// Creates the semaphore with this many permits, unless it exists. Returns whether it was created.
 pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration>) -> Result<bool, Error> {
     let permits = checked(permits)?;
     let life = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -37,7 +40,7 @@ pub(super) async fn drain(queue: &QueueRef) -> Result<u32, Error> {
     Ok(u32::try_from(drained.number()).unwrap_or(u32::MAX))
 }
 
-/// Returns the numbers of available and of acquired permits.
+/// Returns the numbers of available and of acquired permits. A counting semaphore reports none as acquired.
 pub(super) async fn count(queue: &QueueRef) -> Result<(i64, i64), Error> {
     match queue.operate(Action::CountPermits, "counting permits").await? {
         Outcome::Permits { available, acquired } => Ok((available, acquired)),
@@ -50,7 +53,7 @@ pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
     Ok(removed.number() == 1)
 }
 
-/// Checks `permits` against [`MAX_PERMITS`].
+/// Rejects a number above [`MAX_PERMITS`].
 pub(super) fn checked(permits: u32) -> Result<u64, Error> {
     at_most(permits, MAX_PERMITS)
 }

@@ -1,23 +1,32 @@
--- Changing the queues. A transaction first locks its session's row, and then the rows of its slots in ascending order.
+-- The functions that change the queues. To avoid deadlocks, a transaction first locks the row of its session, and then
+-- the counter rows of its slots in ascending order.
+--
+-- The parameter `me` is always the id of the caller's session. To flush means that a commit waits for the disk, and for
+-- the synchronous standby if there is one.
 
+-- A notification for the keeper that listens on `channel`.
 CREATE TYPE lockkeeper.message AS (channel integer, payload text);
 
--- The result of a step, and what is left to do after its commit.
+-- The reply of a step, and what `conclude` must still do after its commit: send messages, read names, and flush.
 CREATE TYPE lockkeeper.outcome AS (reply json, messages lockkeeper.message[], reads jsonb, needs_flush boolean);
 
--- The request of `transact`. `locks` has the names that are written or have a condition.
+-- The request of `transact`, which the client's `TransactRequest` describes. `locks` has the names that are written or
+-- have a condition.
 CREATE TYPE lockkeeper.batch AS (
     session bigint, generation bigint, is_durable boolean, must_flush boolean, locks text[], turns integer,
     conditions jsonb, removals jsonb, additions jsonb, records jsonb, reads jsonb
 );
 
--- Makes the commit wait for the disk and the synchronous standby. If that wait is cancelled, the commit still succeeds,
--- and only a warning says so.
+-- Makes this transaction's commit flush. If the wait for the standby is cancelled, the commit still succeeds, and only
+-- a warning says so. So this also makes sure that warnings reach the client.
 CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS text LANGUAGE sql
 RETURN set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
 
--- Marks a session as expired if it has run out of time, or is missing, or its keeper closes it.
--- Returns whether it did. It always writes and flushes, so a primary that is cut off from its standby cannot answer.
+-- Marks a session as expired if it has run out of time, if its row is missing, or if its own keeper is closing it.
+-- Returns whether it did.
+--
+-- The mark is flushed. After a failover, a live session looks expired on the old primary. But that server has lost its
+-- standby, so it cannot finish the commit and reply.
 CREATE FUNCTION lockkeeper.expire(ended bigint, is_closing boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM lockkeeper.flush_at_commit();
@@ -26,14 +35,18 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- The reply to a session that has ended. It ends all holds of the keeper, so it is flushed too.
+-- Returns the reply "gone", for a caller whose session has ended. The keeper then gives up all holds of that session.
+-- So the session is first marked as expired with a flush, which an old primary cannot do.
 CREATE FUNCTION lockkeeper.gone(me bigint) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM lockkeeper.expire(me, false);
     RETURN '"gone"';
 END $$;
 
--- The reply that refuses a commit of this generation, or NULL. `settle` and `purge` then wait for the transaction.
+-- Checks whether the caller may commit. Returns NULL if so. Otherwise returns the reply "gone" if its session has
+-- ended, or "settled" if its generation is outdated.
+--
+-- It locks the session's row, so the steps `settle` and `purge` cannot run until this transaction has ended.
 CREATE FUNCTION lockkeeper.refusal(me bigint, own_generation bigint) RETURNS json LANGUAGE plpgsql AS $$
 DECLARE
     settled bigint;
@@ -60,6 +73,7 @@ BEGIN
     RETURN ARRAY(SELECT n FROM unnest(names) WITH ORDINALITY AS listed (name, n) ORDER BY lockkeeper.slot(name), n);
 END $$;
 
+-- Locks the counter row of a slot until the transaction ends, and creates the row if it is missing.
 CREATE FUNCTION lockkeeper.lock_slot(wanted integer) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- A conflict locks the row even if it updates nothing.
@@ -68,9 +82,13 @@ END $$;
 
 CREATE FUNCTION lockkeeper.now_us() RETURNS bigint LANGUAGE sql RETURN date_part('epoch', clock_timestamp()) * 1000000;
 
--- Locks a slot, and takes its next numbers: one, or a block of tokens for each of `turns` callers. Returns the first and
--- their count. Blocks are small while the numbers lead the clock by 100 ms, so that tokens also rise on a standby that
--- has missed them.
+-- Locks a slot, and takes its next numbers. Returns the first number and how many were taken. `turns` is how many
+-- callers add entries under one name. They share a block of 1,024 numbers as their fencing tokens. With 0 turns, it
+-- takes one.
+--
+-- Under load, large blocks would let the counter run far ahead of the clock. A promoted standby that has missed the
+-- last changes continues from its clock, and would then issue lower tokens. So while the counter leads by more than 100
+-- ms, each caller gets only 16 numbers.
 CREATE FUNCTION lockkeeper.advance(wanted integer, turns integer) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     now_us bigint := lockkeeper.now_us();
@@ -86,8 +104,11 @@ BEGIN
     RETURN block;
 END $$;
 
--- The messages for the keepers that may go on after an entry was removed or, without a role, a record was written.
--- It also notes when the next exclusive entry became the first. The payload is the revision, a space and the name.
+-- Returns the notifications to send after a change under the name `changed`. The change is the removal of an entry with
+-- `old_position` and `old_role`, or the write of a record if `old_role` is NULL. `channels` are further keepers to
+-- notify. Each payload is the revision, a space and the name.
+--
+-- If an exclusive entry has just reached the head of the queue, its keeper is notified and its `granted_at` is set.
 CREATE FUNCTION lockkeeper.wake(changed text, old_position bigint, old_role text, channels integer[])
 RETURNS lockkeeper.message[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -97,7 +118,8 @@ BEGIN
     WHERE role IN ('mutex', 'candidate', 'writer')
         AND coalesce((SELECT s.position > e.position FROM lockkeeper.head(changed, true, 1) s), true);
     IF NOT FOUND THEN
-        -- The others find out by polling.
+        -- No exclusive entry is at the head. Notify the first 64 waiters of a semaphore, a latch or a barrier, and the
+        -- first 64 readers if a writer has left. The others find out by polling.
         channels := channels || ARRAY(
             SELECT (session >> 32)::integer FROM (
                 SELECT session FROM lockkeeper.head(changed, false, 64) WHERE role IN ('applicant', 'participant')
@@ -116,7 +138,8 @@ BEGIN
     );
 END $$;
 
--- Deletes an entry whose slot has been advanced. Returns the messages to send, or NULL if there was no such entry.
+-- Deletes an entry. The caller must have called `advance` for its slot. Returns the messages to send, or NULL if there
+-- was no such entry.
 CREATE FUNCTION lockkeeper.delete_entry(its_session bigint, its_owner text, its_id bigint) RETURNS lockkeeper.message[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -132,9 +155,14 @@ BEGIN
     RETURN CASE WHEN FOUND THEN '{}'::lockkeeper.message[] END;
 END $$;
 
--- Performs the transactions of several calls. Each call is applied or refused by itself. Only the first call that writes
--- a name may have conditions on it, apart from `if_empty`. Replies with the refused calls and the removals that
--- found their entry, counted from 1.
+-- Performs a batch of calls, each of which is the transaction of one of the keeper's callers. A call is skipped as a
+-- whole if one of its conditions fails, and the other calls still run.
+--
+-- All conditions are checked before anything is written. So only the first call that writes a name may have conditions
+-- on it, apart from `if_empty`.
+--
+-- The reply has two lists: the indices of the skipped calls, counted from 0, and those of the removals that found their
+-- entry, counted from 1.
 CREATE FUNCTION lockkeeper.transact(batch lockkeeper.batch, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
 DECLARE
     me bigint := batch.session;
@@ -216,7 +244,9 @@ BEGIN
     END IF;
 
     result.needs_flush := result.needs_flush OR batch.must_flush;
-    -- Readers act on a record, and on the removal of another session's entry, so those are invisible until flushed.
+    -- Usually the flush comes after the commit, so that the slots are unlocked sooner. But other clients act on a new
+    -- record, and on the removal of another session's entry, as soon as they see it. A crash must not undo that, so
+    -- such a change is flushed by its own commit, and stays invisible until then.
     IF batch.is_durable AND slots <> '{}' THEN
         ignored := lockkeeper.flush_at_commit();
         result.needs_flush := false;

@@ -1,20 +1,23 @@
--- The highest token that a transaction has presented for each name.
+-- Fencing for the application's own transactions. This table has the highest token that the function `fence` has
+-- accepted for each name. `prune_fence` deletes the rows of names that have long been unused.
 CREATE TABLE lockkeeper.fence (
     name text COLLATE "C" PRIMARY KEY,
     token bigint NOT NULL,
     used_at timestamptz NOT NULL DEFAULT statement_timestamp()
 ) WITH (fillfactor = 80);
 
--- The highest token that was pruned, twice. Only a sequence is current for a transaction with an old snapshot, and only
--- a row reaches a logical subscriber.
+-- The highest token that was pruned, which a name without a row must not fall below. It is stored in two places. A
+-- transaction with an old snapshot sees the current value only in a sequence, and logical replication copies only the
+-- table's row.
 CREATE SEQUENCE lockkeeper.fence_floor;
 CREATE TABLE lockkeeper.fence_pruned (token bigint PRIMARY KEY);
 
--- Whether a token is a time in microseconds. Only such tokens can be compared between names and between servers.
+-- Whether a token is a time in microseconds, as those from Redis and PostgreSQL are. Only such tokens can be compared
+-- between names and between servers, so only their rows are pruned.
 CREATE FUNCTION lockkeeper.follows_clock(token bigint) RETURNS boolean LANGUAGE sql IMMUTABLE
 RETURN token >= 1500000000000000;
 
--- Whether a pruned row may have had a higher token.
+-- Whether a token is below the highest pruned one. Its name may then have had a row with a higher token.
 CREATE FUNCTION lockkeeper.is_pruned(token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     RETURN lockkeeper.follows_clock($1) AND $1 < ANY (
@@ -22,8 +25,11 @@ BEGIN
     );
 END $$;
 
--- Fails with SQLSTATE LK001 if a transaction with a higher token has committed. Otherwise the name's row stays locked
--- until this transaction ends, and the server ends the connection if it is idle for `idle_timeout_ms` before that.
+-- Checks a fencing token. It fails with SQLSTATE LK001 if a transaction with a higher token for this name has
+-- committed.
+--
+-- Otherwise the name's row stays locked until this transaction ends, so the next holder waits for it. A frozen client
+-- could hold that lock forever, so the server closes the connection if the transaction is idle for `idle_timeout_ms`.
 CREATE FUNCTION lockkeeper.fence(name text, token bigint, idle_timeout_ms bigint DEFAULT 30000) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -45,18 +51,19 @@ BEGIN
     ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at
     WHERE stored.token <= excluded.token
         AND (lockkeeper.follows_clock(stored.token) OR NOT lockkeeper.is_pruned(token))
-    -- A row without `xmax` is new, and may replace a pruned one.
+    -- `xmax` is 0 if the row was inserted instead of updated. The name's earlier row may have been pruned, so check
+    -- that.
     RETURNING stored.xmax <> 0 OR NOT lockkeeper.is_pruned(token) INTO is_current;
     IF is_current IS NOT TRUE THEN
         RAISE 'the token % for "%" is stale: a later holder has written, or the token was pruned', token, name
             USING ERRCODE = 'LK001';
     END IF;
 END $$;
--- One huge token would block a name.
+-- Only roles with a grant may call it, because one call with a huge token would block a name for good.
 REVOKE ALL ON FUNCTION lockkeeper.fence FROM PUBLIC;
 
--- Deletes up to `max_rows` rows that no transaction has used for the given time, and returns their number. From then on,
--- a name without a row refuses the tokens below the highest deleted one.
+-- Deletes up to `max_rows` rows that no transaction has used for the time `unused_for`, and returns their number. From
+-- then on, `fence` fails for a name without a row if the token is below the highest deleted one.
 CREATE FUNCTION lockkeeper.prune_fence(unused_for interval, max_rows integer DEFAULT 100000) RETURNS bigint
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -67,7 +74,8 @@ BEGIN
     IF (unused_for >= '0') IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'prune_fence needs a time that is longer than any hold';
     END IF;
-    -- Otherwise two callers could lower the floor. It does not block `fence`.
+    -- Let only one caller prune at a time, or one could overwrite `fence_floor` with a lower value. This lock does not
+    -- block `fence`.
     LOCK TABLE lockkeeper.fence IN SHARE UPDATE EXCLUSIVE MODE;
     WITH deleted AS (
         DELETE FROM lockkeeper.fence WHERE ctid = ANY (ARRAY(

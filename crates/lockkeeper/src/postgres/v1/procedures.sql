@@ -1,9 +1,15 @@
--- What clients call. Each procedure runs up to three transactions: the change, the messages, and the rest. It commits by
--- itself, so no lock depends on the client's next packet, and it leaves no state on the connection.
+-- The procedures that clients call: `perform_v1`, `add_v1` and `remove_v1`.
 --
--- A procedure that commits cannot have a SET clause, so each transaction starts with `enter`. Before that call, every
--- name needs its schema, types and operators included.
+-- Each runs up to three transactions: one makes the change, one sends the notifications, and one reads and flushes. A
+-- procedure commits by itself, so a frozen client cannot keep any row locked. It leaves no state on the connection, so
+-- it works through a pooler.
+--
+-- A procedure that commits cannot have a SET clause to fix its search path. So each transaction starts by calling
+-- `enter`. Before that call, every name must be qualified with its schema, even those of types and operators. Otherwise
+-- another role's object with the same name could be used instead.
 
+-- Whether the transaction has a stricter isolation level than READ COMMITTED. The procedures then start a new one,
+-- because their statements must see what other transactions have just committed.
 CREATE FUNCTION lockkeeper.is_isolated() RETURNS boolean LANGUAGE sql STABLE
 RETURN current_setting('transaction_isolation') <> 'read committed';
 
@@ -12,11 +18,13 @@ BEGIN
     RAISE 'an earlier request still waits for the disk or the synchronous standby' USING ERRCODE = 'LK002';
 END $$;
 
--- Fixes the search path and the plans until the transaction ends. It also turns row security into an error, because a
--- hidden entry would give two holders.
+-- Sets the search path and the planner's options until the transaction ends. It also turns row security into an error,
+-- because a policy that hid an entry would allow two holders.
 --
--- A request that may flush locks its lane, a random number of the client. A backend that waits for the standby outlives
--- its connection, so retries would use up all connections if they could wait too.
+-- `lane` is a random number that identifies one of the client's queues of requests, or NULL if the request never
+-- flushes. The request takes an advisory lock on that number, and fails if an earlier one still has it. A server
+-- process that waits for the standby keeps waiting after its client has disconnected. If the client's retries could
+-- wait too, they would use up all connections.
 CREATE FUNCTION lockkeeper.enter(lane bigint) RETURNS text[] LANGUAGE sql
 RETURN ARRAY[
     set_config('search_path', 'pg_catalog, pg_temp', true),
@@ -30,8 +38,9 @@ RETURN ARRAY[
     CASE WHEN NOT pg_try_advisory_xact_lock(lane) THEN lockkeeper.refuse_lane() END
 ];
 
--- Commits a change, which unlocks its slots. Then sends its messages, reads and flushes. After a read, the reply is an
--- object that also has the snapshots.
+-- Finishes a request. It commits the change, which unlocks its slots. Then it sends the `messages`, reads the names in
+-- `reads`, and flushes if `needs_flush` is set. If it has read names, it wraps the reply in an object with their
+-- snapshots.
 CREATE PROCEDURE lockkeeper.conclude(
     lane bigint, me bigint, messages lockkeeper.message[], reads jsonb, needs_flush boolean, INOUT reply text
 ) LANGUAGE plpgsql AS $$
@@ -53,7 +62,8 @@ BEGIN
     END IF;
     IF needs_flush THEN
         ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane));
-        -- Locking a row writes to the log, and a flush covers all log before it.
+        -- A commit flushes only if its transaction has written something. Locking a row writes to the write-ahead log,
+        -- and flushing that also flushes everything before it, including the change.
         PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
         IF NOT FOUND THEN
             reply := lockkeeper.gone(me);
@@ -62,6 +72,7 @@ BEGIN
     COMMIT;
 END $$;
 
+-- The general procedure: runs one case of the function `step`, with a request and a reply in JSON.
 CREATE PROCEDURE lockkeeper.perform_v1(
     lane bigint, me bigint, step text, request text, INOUT reply text
 ) LANGUAGE plpgsql AS $$
@@ -83,9 +94,11 @@ BEGIN
     END IF;
 END $$;
 
--- Adds an entry at the end of each name's queue, as `transact` would. The reply has two numbers for each: the first
--- token and the count if nothing else lies under the name; else 0, and whether the entry was added. Only those names are
--- read.
+-- The fast path for acquiring locks: adds an entry at the end of each name's queue, as `transact` would.
+--
+-- The reply has two numbers for each name. If the name was empty, they are the first token and the number of tokens.
+-- Otherwise they are 0, and then 1 or 0 for whether the entry was added. Only the names that were not empty get a
+-- snapshot.
 CREATE PROCEDURE lockkeeper.add_v1(
     lane bigint, me bigint, generation bigint, names text[], owners text[], ids bigint[], roles text[], texts text[],
     if_empty boolean[], INOUT reply text
@@ -140,8 +153,11 @@ BEGIN
     END IF;
 END $$;
 
--- Removes entries of the caller's own session, as `transact` would. Replies with those that it found, counted from 1.
--- It has the statements of `advance` and `delete_entry`, because calling those would add a tenth to its cost.
+-- The fast path for releasing: removes entries of the caller's own session, as `transact` would. The reply has the
+-- indices of the entries that existed, counted from 1.
+--
+-- It duplicates the statements of `advance` and `delete_entry`, because calling those functions would add a tenth to
+-- its cost.
 CREATE PROCEDURE lockkeeper.remove_v1(
     lane bigint, me bigint, names text[], owners text[], ids bigint[], INOUT reply text
 ) LANGUAGE plpgsql AS $$

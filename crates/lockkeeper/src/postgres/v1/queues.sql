@@ -1,8 +1,14 @@
--- Reading the queues. Each lookup is a subquery of its own, because the tables look empty to the planner.
--- Starting a statement costs more than running it, so functions are called in assignments, which need no statement.
+-- The functions that read the queues. Two habits in this schema are for speed:
+--
+-- - Each lookup is a subquery of its own, often with OFFSET 0, instead of a join. The tables usually look empty to the
+--   planner, which would then choose plans that are slow for a long queue.
+-- - Functions are called in assignments, such as `ignored := f()`, instead of with PERFORM. An assignment starts no SQL
+--   statement, and starting one costs more than running it.
 
+-- The slot of a name, which selects its row in the table `counter`.
 CREATE FUNCTION lockkeeper.slot(name text) RETURNS integer LANGUAGE sql IMMUTABLE RETURN hashtext(name) & 1023;
 
+-- The first `count` entries of a name, among either its shared entries (readers and permits) or the others.
 CREATE FUNCTION lockkeeper.head(name text, is_shared boolean, count integer) RETURNS SETOF lockkeeper.entry
 LANGUAGE sql STABLE AS $$
     SELECT * FROM lockkeeper.entry e WHERE e.name = $1 AND e.is_shared = $2 ORDER BY e.position LIMIT $3
@@ -15,7 +21,7 @@ CREATE FUNCTION lockkeeper.exclusive_holder(name text) RETURNS SETOF lockkeeper.
         AND coalesce((SELECT s.position > e.position FROM lockkeeper.head($1, true, 1) s), true)
 $$;
 
--- Milliseconds, rounded up. Zero for a time in the past, and for NULL.
+-- The milliseconds until a moment, rounded up. Zero for a moment in the past, and for NULL.
 CREATE FUNCTION lockkeeper.ms_until(moment timestamptz) RETURNS bigint LANGUAGE sql STABLE
 RETURN greatest(0, ceil(1000 * date_part('epoch', moment - statement_timestamp())));
 
@@ -25,7 +31,8 @@ BEGIN
     RETURN lockkeeper.ms_until((SELECT expires_at FROM lockkeeper.session WHERE id = session_id));
 END $$;
 
--- An entry as clients read it. It has no expiry in the reader's own session, and an age only for a reader without one.
+-- An entry as the JSON array that the client's `EntryRow` parses. `reader` is the session of the client that reads, or
+-- NULL. The time left is omitted for the reader's own entries. The age is included only for a reader without a session.
 CREATE FUNCTION lockkeeper.describe(e lockkeeper.entry, reader bigint) RETURNS json LANGUAGE sql STABLE AS $$
     SELECT json_build_array(e.session, e.id, e.owner, e.role, e.position, e.token, e.tokens, e.text, CASE
         WHEN e.role = 'mark' THEN lockkeeper.ms_until(e.expires_at)
@@ -35,6 +42,7 @@ CREATE FUNCTION lockkeeper.describe(e lockkeeper.entry, reader bigint) RETURNS j
     END)
 $$;
 
+-- The entries that these owner ids have in a session under a name.
 CREATE FUNCTION lockkeeper.owned(name text, session bigint, owners text[]) RETURNS SETOF lockkeeper.entry
 LANGUAGE sql STABLE AS $$
     SELECT e.* FROM unnest($3) one_owner,
@@ -42,8 +50,13 @@ LANGUAGE sql STABLE AS $$
     WHERE e.name = $1
 $$;
 
--- The entries of the owners. Of the shared entries, and of the others, also the first three and the last ahead of each
--- of the owners'. Some may appear twice.
+-- The part of a long queue that decides whether the `owners` hold the lock, and what they wait for. It has:
+--
+-- - the entries of the owners;
+-- - among the shared entries: the first three, and the last one ahead of each entry of the owners;
+-- - the same selection among the other entries.
+--
+-- An entry may appear twice.
 CREATE FUNCTION lockkeeper.excerpt(wanted text, reader bigint, owners text[]) RETURNS lockkeeper.entry[]
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -67,8 +80,11 @@ BEGIN
     RETURN entries;
 END $$;
 
--- The entries of a semaphore, where the permits before the owners' first are only counted. Those that the reader may have
--- to expire are still listed: all of an overdue session, and one of the session that ends first.
+-- The entries of a semaphore. The permits that are older than those of the `owners` are not listed, but counted in
+-- `older`.
+--
+-- Some of them are listed anyway, because the reader may have to expire their sessions: all permits of sessions that
+-- have run out of time, and one permit of the other session that expires first.
 CREATE FUNCTION lockkeeper.count_permits(
     wanted text, reader bigint, owners text[], OUT entries lockkeeper.entry[], OUT older bigint
 ) LANGUAGE plpgsql STABLE AS $$
@@ -93,8 +109,9 @@ BEGIN
     );
 END $$;
 
--- The revision, the record, the entries and the number of unlisted permits of each name, at one instant. With `owners`,
--- a long queue yields an excerpt.
+-- Reads the names in `reads` at one instant. Each snapshot has the revision, the record, the entries, and the number of
+-- permits that were only counted. If a read has `owners`, a queue of more than 16 entries is shortened by `excerpt` or
+-- `count_permits`.
 CREATE FUNCTION lockkeeper.snapshots(reads jsonb, reader bigint) RETURNS json[] LANGUAGE plpgsql STABLE AS $$
 DECLARE
     queue record;

@@ -1,6 +1,7 @@
--- The steps of a keeper. They rely on the settings of `enter`.
+-- The steps that a keeper can request through `perform_v1`, and their helpers. They rely on the settings of `enter`.
 
--- The expired ones among the next sessions in the ring of ids. So each is found, and only by a few keepers.
+-- Returns the expired sessions among the eight that follow `me` in the order of ids, wrapping around at the end. Each
+-- heartbeat calls this. So the keepers share the search for expired sessions, and only a few of them find the same one.
 CREATE FUNCTION lockkeeper.expired_after(me bigint) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
     RETURN to_json(ARRAY(
@@ -11,8 +12,11 @@ BEGIN
     ));
 END $$;
 
--- Deletes some of what belongs to an expired session, and at last its row. Replies whether to stop.
--- The caller must have seen `expire` flushed. Otherwise the session may live on at a new primary.
+-- Deletes up to 100 entries and 100 records of an expired session, and its row once nothing else is left. The reply is
+-- false if the client must call again.
+--
+-- The client must first have seen `expire` succeed with its flush. Otherwise the session may still be alive on a new
+-- primary.
 CREATE FUNCTION lockkeeper.purge(ended bigint, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
 DECLARE
     entries lockkeeper.entry[];
@@ -20,7 +24,7 @@ DECLARE
     records text[];
 BEGIN
     result.reply := 'true';
-    -- Many keepers may find the session at once, and one is enough.
+    -- Several keepers may try to purge the session at once. One is enough, so the others skip the locked row and stop.
     PERFORM FROM lockkeeper.session WHERE id = ended AND id <> 0 AND expires_at = 'epoch' FOR UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
         RETURN;
@@ -46,12 +50,24 @@ CREATE FUNCTION lockkeeper.missing(entries jsonb) RETURNS SETOF bigint LANGUAGE 
     WHERE (SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (w.session, w.owner, w.id)) IS NULL
 $$;
 
+-- Runs one step for the session `me`:
+--
+-- - `transact` changes and reads names.
+-- - `poll` reports the revision and the holder of watched names, and which watched entries are gone.
+-- - `missing` reports which of some entries are gone, and flushes so that a crash cannot bring them back.
+-- - `open` creates the session, and `heartbeat` extends it.
+-- - `settle` raises its generation, so that its earlier commits are refused.
+-- - `expire` marks it as expired, and `purge` then deletes it. For these two, `me` may be another keeper's session.
+-- - `add_mark` stores the mark of a job.
+-- - `entries` returns a page of the session's entries, and `list` a page of names.
 CREATE FUNCTION lockkeeper.step(me bigint, step text, request jsonb, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
 BEGIN
     CASE step
     WHEN 'transact' THEN
         result := lockkeeper.transact(jsonb_populate_record(NULL::lockkeeper.batch, request));
     WHEN 'poll' THEN
+        -- For each name that the keeper watches without an entry, add its channel to the `observers` of the first
+        -- entry.
         IF request->'observed' <> '[]' AND NOT current_setting('transaction_read_only')::boolean THEN
             UPDATE lockkeeper.entry SET observers = observers || (request->>'channel')::integer
             WHERE ctid = ANY (ARRAY(
@@ -62,7 +78,7 @@ BEGIN
                 FOR UPDATE SKIP LOCKED
             ));
         END IF;
-        -- One statement, so that a grant and a missing entry are of the same instant.
+        -- This is a single statement, so that the holders and the missing entries are read at the same instant.
         SELECT json_build_array(
             ARRAY(
                 SELECT json_build_array(
@@ -77,7 +93,9 @@ BEGIN
         result.reply := to_json(ARRAY(SELECT * FROM lockkeeper.missing(request->'entries')));
     WHEN 'open' THEN
         LOCK lockkeeper.counter IN ROW EXCLUSIVE MODE;
-        -- Each new process has new lanes. These four slots keep all but four of them from waiting for the standby.
+        -- The advisory lock in `enter` does not limit new processes, because each has its own random numbers. So
+        -- opening a session also locks one of four special slots. If the standby is down, at most four such requests
+        -- wait for it, and the others fail after the lock timeout.
         BEGIN
             PERFORM lockkeeper.lock_slot(-1 - (me % 4)::integer);
         EXCEPTION WHEN lock_not_available THEN
@@ -131,8 +149,11 @@ BEGIN
     END CASE;
 END $$;
 
--- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush. Another application's
--- may, and then only one backend of a client waits for it.
+-- Sends notifications. It runs in a transaction of its own, which never flushes, because NOTIFY holds a server-wide
+-- lock until its commit has ended.
+--
+-- Another application may hold that lock while it waits for the standby. The advisory lock on `lane` then lets only one
+-- such request wait. The others drop their messages, and the waiters find out by polling.
 CREATE FUNCTION lockkeeper.send(lane bigint, messages lockkeeper.message[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -1,30 +1,34 @@
--- A session that was found expired gets the time 'epoch', for good.
+-- One row for each session of a keeper. Heartbeats extend `expires_at`. The server runs no timer, so other keepers find
+-- an expired session, and mark it by setting `expires_at` to 'epoch'. That is final.
 CREATE TABLE lockkeeper.session (
-    -- The upper 32 bits are the channel on which its keeper listens.
+    -- The upper 32 bits are the number of the notification channel on which the session's keeper listens.
     id bigint PRIMARY KEY,
     timeout interval NOT NULL,
     expires_at timestamptz NOT NULL,
-    -- Commits of an older generation are refused.
+    -- Each commit carries a generation, and is refused if that is lower than this one. A keeper raises it to make sure
+    -- that its unanswered commits cannot run later.
     generation bigint NOT NULL DEFAULT 0,
     -- The number of the latest heartbeat.
     heartbeat bigint NOT NULL DEFAULT 0,
-    -- The latest heartbeat that found a confirmed one undone, as after a restore from a backup.
+    -- The number of the latest heartbeat which found that an earlier, confirmed heartbeat was missing from this row.
+    -- That reveals a restore from a backup.
     restored_at bigint NOT NULL DEFAULT 0,
-    -- Each commit locks the row's keys. So a change of the generation waits for running commits, and a heartbeat does not.
+    -- This makes `generation` a key column, and each commit locks the row FOR KEY SHARE. So a change of the generation
+    -- waits for the running commits, while a heartbeat, which changes no key column, does not.
     UNIQUE (id, generation)
 ) WITH (fillfactor = 50);
 
--- One row for each holder and waiter. It counts until it is deleted, also if its session has expired.
--- Names and texts are percent-encoded.
+-- One row for each holder and each waiter. The rows of a name form a queue, ordered by `position`. An entry blocks
+-- others until it is deleted, even if its session has expired. Names and texts are percent-encoded.
 CREATE TABLE lockkeeper.entry (
-    -- 0 for the mark of a job, which outlives all sessions. Its `position` is the mark.
+    -- 0 for the mark of a job, which belongs to no session. The value of a mark is stored in `position`.
     session bigint NOT NULL,
     id bigint NOT NULL,
     position bigint NOT NULL,
     -- The first of `tokens` consecutive fencing tokens.
     token bigint,
     since timestamptz NOT NULL DEFAULT statement_timestamp(),
-    -- When an exclusive entry that had to wait became the first.
+    -- When the entry got the lock, if it is exclusive and had to wait.
     granted_at timestamptz,
     -- When a mark expires.
     expires_at timestamptz,
@@ -35,13 +39,14 @@ CREATE TABLE lockkeeper.entry (
     name text COLLATE "C" NOT NULL,
     role text NOT NULL,
     text text,
-    -- The channels of keepers that wait for this entry's removal, and have no entry themselves.
+    -- The channels of keepers that watch this name without having an entry. They are notified when this entry is
+    -- removed.
     observers integer[],
     PRIMARY KEY (session, owner, id)
 ) WITH (vacuum_truncate = off);
 CREATE INDEX ON lockkeeper.entry (name, is_shared, position);
 
--- The state of a semaphore, a latch or a barrier. If it has a session, it ends with that.
+-- The state of a semaphore, a latch or a barrier. If `session` is set, the row is deleted when that session ends.
 CREATE TABLE lockkeeper.record (
     name text COLLATE "C" PRIMARY KEY,
     version bigint NOT NULL,
@@ -50,15 +55,18 @@ CREATE TABLE lockkeeper.record (
 );
 CREATE INDEX ON lockkeeper.record (session) WHERE session IS NOT NULL;
 
--- The numbers that the last change in a slot has used. They follow the clock, in microseconds.
--- The row's lock makes the changes of a name commit in the order of their numbers.
+-- The counters from which positions, fencing tokens, revisions and record versions are taken. Names are hashed into
+-- 1,024 slots, and each slot has a counter. `first` and `last` are the range of numbers that the latest change has
+-- taken. The numbers are never behind the clock, in microseconds.
+--
+-- Each change locks the row of its slot, so the changes of a name commit in the order of their numbers.
 CREATE TABLE lockkeeper.counter (
     slot integer PRIMARY KEY,
     first bigint NOT NULL,
     last bigint NOT NULL
 ) WITH (fillfactor = 50);
 
--- Who holds and who waits, in the order of each queue. `since` is when the row was stored.
+-- A view for operators: all holders and waiters, in the order of each queue. `since` is when the entry was stored.
 CREATE VIEW lockkeeper.holders AS
 SELECT e.name,
     CASE e.role WHEN 'applicant' THEN 'permit' ELSE e.role END AS kind,

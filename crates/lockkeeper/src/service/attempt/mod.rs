@@ -1,4 +1,15 @@
-//! From a caller's [`Request`], through an [`Attempt`] on the server, to a [`Grant`].
+//! One attempt to acquire an object on the server, from the caller's request to the grant.
+//!
+//! - A [`Request`] says which hold a caller wants, and how long the caller will wait.
+//! - An [`Attempt`] is an acquire step under one owner id. It retries transient failures, but does not wait for a busy
+//!   object. That is the job of the wait queue, which creates and runs the attempts.
+//! - A [`Grant`] is the result of a successful attempt. It says how long the holder may rely on the lock, and the wait
+//!   queue turns it into a hold.
+//!
+//! An attempt that finds the object busy may leave an entry in the server's queue. The wait queue then keeps the
+//! attempt and runs it again, so that the waiter keeps its position. Another client's release may also grant the lock
+//! to that entry directly. Such a remote hand-off starts with a short *provisional lease*, which the first renewal
+//! extends.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -23,30 +34,36 @@ use crate::engine::{
 };
 use crate::error::Effect;
 
-/// The time allowed for the first renewal after a remote hand-off, including its delay.
+/// The time that a provisional lease includes for the first renewal: its short delay, and its round trip.
 const FIRST_RENEWAL_ALLOWANCE: Duration = Duration::from_millis(100);
 
 /// The longest provisional lease. A waiter whose machine has died blocks a free lock for this long.
 const MAX_PROVISIONAL_LEASE: Duration = DEFAULT_LEASE;
 
-/// The longest provisional lease of a fair mutex, in grace periods. It limits what a stalled waiter costs the others.
+/// The longest provisional lease of a fair mutex, as a multiple of `Settings::fair_grace`.
+///
+/// It bounds how long a stalled waiter can block the others. A waiter that would need more gets no hand-off.
 const MAX_HANDOFF_GRACES: u32 = 3;
 
 /// The hold that a caller wants, and how the caller waits for it.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) spec: HoldSpec,
+    /// Set if the caller polls on a schedule, instead of waiting for signals.
     pub(crate) polling: Option<Polling>,
     pub(crate) wait_timeout: WaitTimeout,
-    /// Whether the caller is willing to wait, even if this request only tries. It then yields to other waiters.
+    /// Whether the caller is willing to wait. Such a caller yields to other waiters (`Acquire::yields`).
+    ///
+    /// It can be true although this request is only a try. A set of locks first tries its members, and waits
+    /// afterwards.
     pub(crate) will_wait: bool,
 }
 
-/// The properties of a hold. A local hand-off requires equal specs.
+/// The properties of a hold. A hold is handed off locally only to a waiter that wants the same properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HoldSpec {
     pub(crate) terms: Terms,
-    /// The limit on the total time of the hold, including renewals.
+    /// The longest total time of the hold, including renewals.
     pub(crate) max_hold: Option<Duration>,
     /// The value that observers of an election see for this leader.
     pub(crate) candidate: Option<Arc<str>>,
@@ -59,14 +76,14 @@ pub(crate) struct HoldSpec {
 /// How long a caller is willing to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitTimeout {
-    /// Only for the reply to one attempt.
+    /// The caller waits only for the reply to one attempt, and fails if the object is busy.
     Try,
     Within(Duration),
     Unlimited,
 }
 
 impl WaitTimeout {
-    /// The budget of a waiting call with this time limit.
+    /// Converts the user's `max_wait`. Zero means a try, and `None` means no timeout.
     pub(crate) const fn of_wait(wait: Option<Duration>) -> Self {
         match wait {
             None => Self::Unlimited,
@@ -91,13 +108,15 @@ pub(super) struct Attempt {
     pub(super) spec: HoldSpec,
     /// Whether the dispatcher makes another attempt if this one fails.
     has_successor: bool,
-    /// When the caller began to wait, if it asks for a queue entry.
+    /// When the caller began to wait. It is set only if the attempt asks for an entry in the server's queue.
     waits_since: Option<Moment>,
-    /// Renewed for each use, because an attempt with a queue entry is reused.
+    /// The request for priority, if this process keeps losing the race for the object.
+    ///
+    /// The dispatcher sets it before each run, because an attempt with a queue entry runs several times.
     pub(super) starving: Mutex<Option<Starving>>,
     /// The time added to a fixed lease for local hand-offs.
     handoff_time: Duration,
-    /// The stamp of the reply to the last request, or 0. Older remote grants are stale.
+    /// The stamp of the reply to the last request, or 0 if there is none. A remote hand-off from before it is stale.
     replied_at: AtomicU64,
 }
 
@@ -121,7 +140,7 @@ pub(super) struct Grant {
     pub(super) block: u32,
     /// Whether an unanswered request may still create a queue entry, which the release must then remove.
     pub(super) may_enqueue_late: bool,
-    /// The session with which the hold ends, and its timeout as a lease.
+    /// On a store with sessions: the session with which the hold ends, and the terms that follow from its timeout.
     pub(super) session: Option<(Arc<SessionProof>, Terms)>,
     /// Reports the removal of the hold, if the engine watches for that.
     pub(super) removal: Option<Arc<RemovalNotice>>,
@@ -131,8 +150,9 @@ impl Attempt {
     /// Prepares an attempt for `block` tokens, with a new owner id.
     pub(super) fn new(core: &Core, target: &Arc<Target>, request: &Request, block: u32) -> Self {
         let spec = request.spec.clone();
-        // Each local holder of a fixed lease gets the full lease without a request. So the key must outlive the lease
-        // by the hand-off budget, plus the clock drift during that time.
+        // After a local hand-off, the next holder of a fixed lease expects the full lease, but no request extends the
+        // key. The last hand-off may come at the end of the hand-off budget. So the key's TTL is longer by that budget,
+        // plus the clock drift during it.
         let handoff_time = if block > 1 && !spec.terms.lease.is_renewed() {
             core.settings.handoff.time
         } else {
@@ -145,6 +165,7 @@ impl Attempt {
             extra_ms,
             permits: spec.permits,
             total_permits: spec.total_permits,
+            // A caller with only one attempt does not yield, because it would fail although the object is free.
             yields: request.will_wait && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
@@ -155,6 +176,7 @@ impl Attempt {
         }
     }
 
+    /// Wraps a prepared step in an attempt.
     pub(super) const fn of_step(step: Acquire, spec: HoldSpec, handoff_time: Duration) -> Self {
         Self {
             step,
@@ -167,7 +189,9 @@ impl Attempt {
         }
     }
 
-    /// Makes the attempt ask for a queue entry in case it is refused.
+    /// Makes the attempt ask for an entry in the server's queue, in case the object is busy.
+    ///
+    /// `since` is when the caller began to wait.
     pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment) {
         let grace = if self.step.target.hands_off_remotely() {
             self.provisional_lease()
@@ -181,7 +205,7 @@ impl Attempt {
         });
     }
 
-    /// Lets a release hand a fair mutex off to this attempt, unless its lease is fixed or too long.
+    /// Lets a release hand a fair mutex off to this attempt, unless the attempt's lease is fixed or too long.
     pub(super) fn accept_fair_handoff(&mut self, settings: &Settings) {
         let life = self.provisional_lease();
         if self.spec.terms.lease.is_renewed() && life <= settings.fair_grace * MAX_HANDOFF_GRACES {
@@ -195,16 +219,17 @@ impl Attempt {
         Some(self.replied_at.load(Ordering::Acquire)).filter(|time| *time > 0)
     }
 
-    /// The lifetime of the key between a remote hand-off and the first renewal.
+    /// The provisional lease: the TTL of the key between a remote hand-off and the first renewal.
     ///
-    /// A waiter that never reacts blocks the others for no longer than this.
+    /// A waiter that never reacts to the hand-off blocks the others for no longer than this.
     fn provisional_lease(&self) -> Duration {
         self.shortest_usable_lease().min(MAX_PROVISIONAL_LEASE)
     }
 
-    /// The lease that a new holder needs in order to start work before its first renewal.
+    /// The shortest lease with which a new holder can start its work before its first renewal.
     ///
-    /// It must survive a stall of a third of its lease, so the safety margin and the time for that renewal are added.
+    /// A hold must survive a pause of the process for a third of its lease. The drift allowance, the margin and the
+    /// time for the renewal come on top of that.
     fn shortest_usable_lease(&self) -> Duration {
         let terms = &self.spec.terms;
         terms.lease.duration() / 3 + terms.reserved + FIRST_RENEWAL_ALLOWANCE
@@ -212,11 +237,13 @@ impl Attempt {
 
     /// Whether this attempt and its queue entry can be reused for `request`.
     pub(super) fn suits(&self, request: &Request, block: u32) -> bool {
-        // A replacement would go to the end of such a queue, which costs more than one hold without hand-offs.
+        // An entry with too few tokens is normally replaced. In an ordered queue, the new entry would go to the end.
+        // That costs more than one hold without local hand-offs, so the old entry stays.
         self.spec == request.spec && (self.step.block >= block || self.step.target.keeps_entries())
     }
 
-    /// Like [`run`](Self::run), on the keeper's thread and after waiting for a slot of this class.
+    /// Like [`run`](Self::run), on the background connection. It first waits for a slot of `class`
+    /// (`service/traffic.rs`).
     pub(super) fn run_in_turn<'a>(
         self: &'a Arc<Self>,
         core: &'a Core,
@@ -233,7 +260,7 @@ impl Attempt {
         })
     }
 
-    /// Sends the request, and repeats it after transient failures.
+    /// Sends the acquire, and retries it under the same owner id after transient failures.
     pub(super) fn run<'a>(
         self: &'a Arc<Self>,
         core: &'a Core,
@@ -243,8 +270,9 @@ impl Attempt {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
             let mut window = settings.unreachable_after.min(RETRY_WINDOW);
-            // The lease counts from the first request, so a grant must arrive before its first renewal is due.
-            // A conversion goes on, because giving up would cost the old hold.
+            // The lease counts from the first request. So the retries stop when the first renewal would be due, because
+            // a later grant would have little of its lease left. An upgrade or downgrade retries for longer, because
+            // giving up would lose the old hold.
             if self.step.from.is_none() {
                 window = window.min((self.spec.terms.trusted() / 3).max(settings.response_timeout));
             }
@@ -262,12 +290,13 @@ impl Attempt {
                 }
                 step
             };
-            // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
+            // `handed_off` computes a deadline from when a request was sent and when the server ran it. Both times must
+            // belong to the same request. So forget the previous reply, whose stamp would make the lease seem longer.
             self.replied_at.store(0, Ordering::Release);
             let answer = match core.ask_until(connection_kind, &target.name, retry_deadline, is_retried, step).await {
                 Ok(answer) => answer,
                 Err(mut failures) => {
-                    // The wait before the first request was silent too.
+                    // The server was also silent while the attempt waited in the client, before its first request.
                     failures.sent = failures.sent.min(retry_deadline.since);
                     return AttemptOutcome::Failed(failures);
                 }
@@ -282,6 +311,7 @@ impl Attempt {
                     session,
                     removal,
                 } => {
+                    // The servers may have granted a session that is too short for the caller's margin.
                     let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
                         Ok(terms) => terms,
                         Err(error) => {
@@ -302,10 +332,12 @@ impl Attempt {
         })
     }
 
+    /// Builds the grant for a successful request that was sent at `sent`.
     pub(super) fn grant(self: &Arc<Self>, sent: Moment, first_token: u64, block: u32) -> Grant {
         Grant {
             attempt: Arc::clone(self),
-            // Any of the requests may have acquired the lock, and a failover may lose what the later ones have added.
+            // The lease counts from the oldest request. That one may already have acquired the lock, and a failover may
+            // lose the extensions that its retries have made.
             since: self.step.requests.first_sent().unwrap_or(sent),
             trusted: if self.step.target.spec.is_leased() {
                 self.spec.terms.trusted().saturating_add(self.handoff_time)
@@ -320,19 +352,27 @@ impl Attempt {
         }
     }
 
-    /// Turns a remote grant that arrived at `now` into a grant.
+    /// Turns the notice of a remote hand-off, which arrived at `now`, into a grant.
     ///
-    /// Returns `None` if the server must confirm the grant. A request with the same owner id then gets the full lease.
+    /// The difficulty is the deadline. Normally it counts from when the acquire was sent, but a hand-off has no
+    /// request, and its notice may have been delayed. So the deadline is derived from the waiter's last request, which
+    /// found the lock busy. The client knows when it sent that request. The server's clock says how long after that
+    /// request the provisional lease ends.
+    ///
+    /// Returns `None` if this gives no safe deadline, or leaves too little time. The dispatcher then sends an acquire
+    /// with the same owner id, which confirms the grant and gets the full lease.
     pub(super) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
         let terms = &self.spec.terms;
         let life = remote.life;
-        // The holder of a fixed lease relies on all of it, and that of a long one on more than a hand-off grants.
+        // The provisional lease is not enough for a fixed lease, which is never renewed. Nor is it enough for a very
+        // long lease, a third of which exceeds `MAX_PROVISIONAL_LEASE`.
         let needs_full_lease = !terms.lease.is_renewed() || self.shortest_usable_lease() > MAX_PROVISIONAL_LEASE;
         if needs_full_lease || remote.block > self.step.block {
             return None;
         }
-        // After so long a wait, the grant may have expired before the last refusal. A step back of the server's clock
-        // would hide that.
+        // If the caller has waited for longer than a provisional lease, the notice may be for an old grant that expired
+        // before the last busy reply. The server's times would normally show that, but not if its clock has stepped
+        // back.
         let certain_life = life - life / 100;
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;
@@ -340,7 +380,7 @@ impl Attempt {
         // Assume the worst: the server ran the last request the moment it was sent, and its clock is 1% fast.
         let left = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(left - left / 100);
-        // The first bound covers a delayed notice, the second a step of the server's clock.
+        // `expires` accounts for a delayed notice. `certain_life` caps the result if the server's clock has stepped.
         let left = expires.since(now).min(certain_life);
         let trusted = left.checked_sub(terms.effective_margin() + Duration::from_millis(2))?;
         (trusted >= life / 4).then(|| Grant {
@@ -372,7 +412,10 @@ impl Attempt {
     }
 }
 
-/// Whether a waiter repeats its request with the same owner id. Other errors go to the queue, for all its waiters.
+/// Whether a waiter retries a failed request within the same attempt, and so under the same owner id.
+///
+/// It does if the request may have been granted and only the reply is missing, because the retry then finds that grant.
+/// Any other error ends the attempt. The wait queue then handles the error for all its waiters.
 fn may_find_own_grant(error: &StepError) -> bool {
     error.is_transient() && error.effect == Effect::Possible && !matches!(error.cause, Cause::Refused(..))
 }

@@ -42,13 +42,13 @@ async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
     let retry_deadline = RetryDeadline::until(Moment::MAX, core.now());
     holder.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
-    let refused_at = waiter.replied_at().unwrap();
-    let message = remote_grant(refused_at, 1, refused_at / 1_000 + 10_000, Duration::from_secs(10));
+    let busy_at = waiter.replied_at().unwrap();
+    let message = remote_grant(busy_at, 1, busy_at / 1_000 + 10_000, Duration::from_secs(10));
     assert!(waiter.handed_off(message, core.now()).is_some());
 
     // The possible clock drift of ten minutes would take six seconds from the lease.
     let late = RemoteGrant {
-        first_token: refused_at + 600_000_000,
+        first_token: busy_at + 600_000_000,
         ends: message.ends + 600_000,
         ..message
     };

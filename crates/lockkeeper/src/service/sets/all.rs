@@ -1,10 +1,21 @@
-//! Acquires several objects of any keepers, all or none.
+//! Acquires all of several objects, or none of them. This implements the multi lock (`object/multi.rs`).
 //!
-//! The caller tries the missing members at once. If one is busy, it releases those that come after it in an
-//! [order](SetMember::rank) which all processes follow, and waits in that member's ordinary queue. Such callers cannot
-//! deadlock, and each is served if the queues move. Other code may lock in another order, though. So the caller keeps
-//! its members only for a random time, its *hold time*. Then it *gives way*: it releases them all, and stays in the queue.
-//! Its next hold time is twice that whole wait, so that it outlasts a queue which is merely slow.
+//! The objects are the *members* of the set, and may belong to different keepers. A member that the caller has already
+//! acquired is *kept*. The danger is a deadlock: process A keeps `x` and waits for `y`, while B keeps `y` and waits for
+//! `x`. Two rules deal with that.
+//!
+//! **Wait in order.** All processes sort the members in the same [order](SetMember::rank). The caller tries the missing
+//! members at once. If one is busy, the caller releases the members that sort after it, and waits in the busy member's
+//! ordinary queue. In the example, B releases `y` before it waits for `x`. Callers that follow this rule cannot
+//! deadlock.
+//!
+//! **Give way.** Other code may lock in a different order. So while it waits, the caller keeps its members only for a
+//! random time, based on its *hold time*. Then it *gives way*: it releases all its members, but stays in the queue.
+//! Once it gets the busy member, it tries the others again. The cause may have been a slow queue and no deadlock. So
+//! the next hold time is twice as long as that whole wait, which is enough to get through such a queue.
+//!
+//! The order is not reliable for *namesakes*: members with the same name on different servers. They are sorted by their
+//! servers' addresses, which another process may spell differently. `keep_for_hold_time` handles that case.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -17,13 +28,18 @@ use crate::error::{Error, InvalidInput};
 use crate::service::attempt::WaitTimeout;
 use crate::service::wait_queue::GuardInner;
 
-/// Each wait uses a random time between the hold time and twice that.
+/// The hold time of a caller that has not yet given way.
+///
+/// Each wait uses a random time between the hold time and twice that, so that two deadlocked callers rarely give way at
+/// the same moment.
 const FIRST_HOLD_TIME: Duration = Duration::from_millis(50);
 
-/// The most members that are tried at once. One busy member wastes the attempts on those after it.
+/// The most members that are tried at once. If one is busy, those that were acquired after it must be released again.
 const MAX_ATTEMPTS: usize = 32;
 
-/// Returns the guards in the order of the members. There must be at least one member, and no duplicates.
+/// Acquires all members, and returns their guards in the order of `members`.
+///
+/// There must be at least one member, and no duplicates.
 pub(crate) async fn acquire_all(members: &[SetMember], wait_timeout: WaitTimeout) -> Result<Vec<Arc<GuardInner>>, Error> {
     for SetMember { queue, .. } in members {
         queue.core.check(&queue.target)?;
@@ -42,7 +58,8 @@ pub(crate) async fn acquire_all(members: &[SetMember], wait_timeout: WaitTimeout
     guards.sort_by_key(|(index, _)| *index);
     let guards = Vec::from_iter(guards.into_iter().filter_map(|(_, kept)| Some(kept?.guard)));
     if let Err(error) = result {
-        // A caller that has only tried may exit next. In other cases, dropping the guards releases them.
+        // Release the members that were acquired. Dropping their guards does that in the background. But the process
+        // may exit right after a failed try, so a try waits for the releases.
         if wait_timeout == WaitTimeout::Try && !guards.is_empty() {
             let until = timeout.after(timeout.core.settings.response_timeout);
             let releases = join_all(guards.into_iter().map(GuardInner::unlock));
@@ -57,24 +74,30 @@ pub(crate) async fn acquire_all(members: &[SetMember], wait_timeout: WaitTimeout
     Ok(guards)
 }
 
-/// The members of one call in their order, and those that the caller has so far.
+/// The progress of one call: its members, and those that it has acquired so far.
 struct PartialSet<'a> {
     timeout: &'a SetTimeout<'a>,
+    /// The members, sorted by rank. All indices in this file's methods refer to this order.
     members: Vec<&'a SetMember>,
+    /// For each member, its guard if the caller has it.
     kept: Vec<Option<KeptMember>>,
     /// Whether a member was lost during the last refresh.
     was_refresh_too_slow: bool,
 }
 
 impl PartialSet<'_> {
-    /// Acquires until the caller has all members.
+    /// Alternates between trying the missing members and waiting for a busy one, until the caller has them all.
     async fn complete(&mut self) -> Result<(), Error> {
         let mut hold_time = FIRST_HOLD_TIME;
-        // The member for which the caller has just given way.
+        // The member that the caller got in the previous round, if it had to give way while it waited for that member.
         let mut won = None;
         while let Some(busy) = self.try_missing().await? {
-            // The callers in the other order may fill the won member's queue again. So the caller keeps it although it
-            // is out of order, but only for long enough that a new caller gives way.
+            // Release the members that sort after the busy one, with one exception.
+            //
+            // Suppose that the caller gave way by releasing `x`, then got `y`, and now finds `x` busy. By the order, it
+            // should release `y`. But callers that lock `y` first could fill its queue again, and the same would happen
+            // in every round. So the caller keeps `y` once. That breaks the order, so it keeps `y` only briefly: just
+            // long enough that a rival with the first hold time gives way first.
             let exception = won.take().filter(|won| *won > busy);
             for later in (busy..self.kept.len()).filter(|later| Some(*later) != exception) {
                 self.kept[later] = None;
@@ -84,7 +107,8 @@ impl PartialSet<'_> {
             let allowed = exception.map_or(hold_time, |_| FIRST_HOLD_TIME * 2);
             if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
                 won = Some(busy);
-                // The hold time for a namesake has to outlast only one holder.
+                // The next hold time must normally outlast the whole queue, so it is twice this wait. For a namesake,
+                // the hold time restarts with each new holder. It has to outlast only one holder, so it just doubles.
                 hold_time = 2 * if has_namesake {
                     hold_time
                 } else {
@@ -95,33 +119,38 @@ impl PartialSet<'_> {
         Ok(())
     }
 
-    /// Acquires members without waiting. Returns the first that the caller must wait for, or `None` once it has all.
+    /// Tries the missing members without waiting for them.
+    ///
+    /// Returns the index of the first member that the caller must wait for, or `None` once the caller has all members.
     async fn try_missing(&mut self) -> Result<Option<usize>, Error> {
         let timeout = self.timeout;
         loop {
             self.refresh().await?;
-            // Callers that do not wait could each get a part. So the first member decides between them.
+            // If two tries each attempted all members at once, each could get some of them, and both would fail. So a
+            // try attempts the first member alone, and only the caller that gets it continues.
             let is_contest = timeout.wait_timeout == WaitTimeout::Try && self.kept[0].is_none();
             let missing = (0..self.kept.len()).filter(|index| self.kept[*index].is_none());
             let missing = Vec::from_iter(missing.take(if is_contest { 1 } else { MAX_ATTEMPTS }));
             if missing.is_empty() {
                 return Ok(None);
             } else if self.members.len() == 1 && timeout.wait_timeout != WaitTimeout::Try {
+                // A single member needs no separate try. The wait begins with an attempt anyway.
                 return Ok(Some(0));
             }
             let members = missing.iter().map(|index| self.members[*index]);
             let attempts = join_all(members.map(|member| timeout.try_for(&member.queue, &member.request))).await;
-            let mut refusals = Vec::new();
+            let mut errors = Vec::new();
             for (index, attempt) in missing.into_iter().zip(attempts) {
                 match attempt {
                     Ok(guard) => self.kept[index] = Some(KeptMember::new(guard)),
-                    Err(error) => refusals.push((index, error)),
+                    Err(error) => errors.push((index, error)),
                 }
             }
-            // A busy member must not hide the failure of another.
-            let final_errors = refusals.iter().filter(|(_, error)| !timeout.outlasts(error));
+            // Find the errors that end the call. If there are several, report a real failure rather than a busy member.
+            let final_errors = errors.iter().filter(|(_, error)| !timeout.outlasts(error));
             let is_no_failure = |error: &Error| error.is_busy() || matches!(error, Error::TimedOut { .. });
             if let Some((index, error)) = final_errors.min_by_key(|(_, error)| is_no_failure(error)) {
+                // This fails with a better error if the member is busy because the caller itself holds it.
                 if error.is_busy() {
                     self.holders_of_namesake(*index).await?;
                 }
@@ -131,13 +160,15 @@ impl PartialSet<'_> {
                     }
                     _ => error.clone(),
                 });
-            } else if let Some((first, _)) = refusals.first() {
+            } else if let Some((first, _)) = errors.first() {
                 return Ok(Some(*first));
             }
         }
     }
 
-    /// Waits for a member in its queue. Returns whether the caller had to give way.
+    /// Waits in the queue of a member until it is acquired. Returns whether the caller had to give way meanwhile.
+    ///
+    /// After `hold_time`, the caller releases the members that it keeps, and continues to wait.
     async fn wait_for(&mut self, index: usize, hold_time: Duration) -> Result<bool, Error> {
         let timeout = self.timeout;
         let SetMember { queue, request } = self.members[index];
@@ -159,10 +190,14 @@ impl PartialSet<'_> {
         Ok(has_given_way)
     }
 
-    /// Keeps the members fresh until the hold time for the member `busy` ends.
+    /// Refreshes the kept members as needed, and returns when the caller should give way in its wait for the member
+    /// `busy`.
     ///
-    /// Two crowds may have opposite orders of namesakes. Each then fills the queue that the other one needs, and all
-    /// would give way for ever. So the hold time starts again if a namesake has changed hands, which lets one crowd win.
+    /// That is normally after `hold_time`. Namesakes need more. Suppose that many processes lock `x` on server 1 before
+    /// `x` on server 2, and many others do the opposite. Each group fills the queue that the other group needs second.
+    /// Every caller would give way before it reached the head of that queue, and none would ever finish. So the hold
+    /// time starts again whenever the busy namesake has a new holder. A caller thus keeps its members while that queue
+    /// moves, which lets one group win.
     async fn keep_for_hold_time(&mut self, busy: usize, hold_time: Duration) -> Result<(), Error> {
         let core = self.timeout.core;
         let mut holders = self.holders_of_namesake(busy).await?;
@@ -184,14 +219,17 @@ impl PartialSet<'_> {
         }
     }
 
+    /// Whether the caller keeps a namesake of the member `index`.
     fn has_namesake(&self, index: usize) -> bool {
         let is_namesake = |other: usize| other != index && self.members[other].is_namesake_of(self.members[index]);
         (0..self.kept.len()).any(|other| self.kept[other].is_some() && is_namesake(other))
     }
 
-    /// The holders of a busy member, if the caller has a namesake of it.
+    /// Reads the owner ids that hold the member `busy`, if the caller keeps a namesake of it. Otherwise the list is
+    /// empty.
     ///
-    /// Fails if the caller is one of them, through another keeper. It would otherwise wait for itself.
+    /// Fails if the caller itself is a holder. The two namesakes are then one lock, which the caller reaches through
+    /// two keepers, and it would wait for itself.
     async fn holders_of_namesake(&self, busy: usize) -> Result<Vec<String>, Error> {
         if !self.has_namesake(busy) {
             return Ok(Vec::new());
@@ -206,16 +244,17 @@ impl PartialSet<'_> {
         Ok(holders)
     }
 
-    /// The time until the first member needs to be refreshed.
+    /// The time until some kept member needs a refresh. `None` if none ever does.
     fn fresh_for(&self) -> Option<Duration> {
         self.kept.iter().flatten().filter_map(KeptMember::fresh_for).min()
     }
 
-    /// Refreshes the members if one needs it. A member that is lost counts as missing again.
+    /// Refreshes all kept members if any of them needs it (see [`KeptMember`]). A lost member counts as missing again.
     async fn refresh(&mut self) -> Result<(), Error> {
         let timeout = self.timeout;
         self.drop_lost()?;
-        // A lease may be too short to outlast any refresh. The set would then never be complete.
+        // A lease may be so short that it expires during every refresh, and the set would never be complete. So if the
+        // last refresh lost a member, and the caller has all members again, it skips this refresh.
         let is_futile = self.was_refresh_too_slow && self.kept.iter().all(Option::is_some);
         if is_futile || self.fresh_for() != Some(Duration::ZERO) {
             return Ok(());
@@ -238,7 +277,7 @@ impl PartialSet<'_> {
         Ok(())
     }
 
-    /// Releases the members that are lost. A caller that only tries fails instead.
+    /// Drops the kept members whose holds are lost, so that they are acquired again. A try fails instead.
     fn drop_lost(&mut self) -> Result<(), Error> {
         for slot in &mut self.kept {
             if let Some(reason) = slot.as_ref().and_then(|kept| kept.guard.loss()) {

@@ -1,8 +1,10 @@
-//! Acquires any one of several mutexes.
+//! Acquires any one of several mutexes. This implements the handle in `object/any.rs`.
 //!
-//! The caller tries a random name. If that is busy, it waits there like any other caller, which gives it the usual
-//! hand-offs and errors. Meanwhile it tries each name that the [search](super::search) finds free, one at a time. The
-//! first grant ends the call, and cancels the other attempt.
+//! The caller first tries a random name. If that is busy, the caller waits in that name's ordinary queue, which gives
+//! it the usual hand-offs and errors. Meanwhile a background [search](super::search) watches all the names, and the
+//! caller tries each one that the search finds free. The first grant ends the call, and cancels the other attempt.
+//!
+//! A try does not wait. If its random name is busy, it reads the other names once, and tries those that are free.
 
 use std::future::pending;
 use std::pin::pin;
@@ -19,12 +21,15 @@ use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
 
-/// How long a caller stays at first in a queue that does not move, while another does.
+/// How long a caller first stays in a queue that does not move, before it changes to one that does.
 const FIRST_STAY: Duration = Duration::from_secs(1);
 
+/// Acquires one of the mutexes, and returns its guard.
+///
 /// The queues must be those of different mutexes of one keeper, and there must be at least one.
 pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) -> GuardResult {
-    // A name that was found free is offered only once, so an attempt must not yield it.
+    // With `will_wait`, an attempt would get a busy reply while a free name is kept for other waiters. The search
+    // offers a free name only once, so the caller would miss it.
     let (first, request) = (
         &queues[0],
         &Request {
@@ -46,7 +51,7 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
         let plural = if others == 1 { "" } else { "s" };
         *name = format!("{} or {others} other{plural}", first.target.name);
     }
-    // That is the holder of only one name.
+    // The error is about all the names, so the holder of just one of them would mislead.
     if let (Err(Error::TimedOut { held_by, .. }), 2..) = (&mut result, queues.len()) {
         *held_by = None;
     }
@@ -55,7 +60,9 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     result
 }
 
-/// Reads all names but `tried`, and tries those that are free. Those that could not be read come last.
+/// Continues a try whose first name was busy. It reads the other names, and tries those that are free, one at a time.
+///
+/// Names that could not be read are tried last.
 async fn try_others(
     timeout: &SetTimeout<'_>,
     queues: &[Arc<WaitQueue>],
@@ -65,7 +72,7 @@ async fn try_others(
     let (core, response_timeout) = (timeout.core, timeout.core.settings.response_timeout);
     let mut others = Vec::from_iter(queues.iter().filter(|queue| !Arc::ptr_eq(queue, tried)));
     fastrand::shuffle(&mut others);
-    // The reads must not overtake the releases of this process.
+    // Wait for this process's pending releases. A read that overtook one would find the name busy.
     let released = async {
         for queue in &others {
             core.releases_settled(&queue.target).await;
@@ -105,6 +112,7 @@ async fn try_others(
     }
 }
 
+/// Waits in the queue `chosen`, and at the same time tries the names that the search finds free.
 async fn wait_for_any(
     timeout: &SetTimeout<'_>,
     queues: &[Arc<WaitQueue>],
@@ -123,14 +131,16 @@ async fn wait_for_any(
             result = &mut offered => break result,
             () = timeout.core.sleep_until(since.plus(stay)) => {}
         }
-        // The chosen name may never be released, while other callers get each name that is. So the caller moves to the
-        // queue of such a name. It stays twice as long each time, so that it reaches the head in the end.
+        // The chosen name may never be released. Other names may be handed straight to their queued waiters, so that
+        // the search never finds them free. The caller therefore moves to a queue that has moved. It stays twice as
+        // long each time, so that it finally reaches the head of a queue.
         if let Some(faster) = search.faster_than(chosen, since) {
             (chosen, stay) = (faster, stay.saturating_mul(2));
             waiting.set(timeout.wait_for(chosen, request));
         }
     };
     match result {
+        // If the search could not read some name, that failure explains more than a timeout.
         Err(late @ Error::TimedOut { .. }) => Err(search.failure().unwrap_or(late)),
         result => result,
     }

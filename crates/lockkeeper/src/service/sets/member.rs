@@ -1,4 +1,7 @@
-//! One object of a set: its place in the order of all objects, and its hold while the caller waits for the others.
+//! One *member* of a set, that is, one of the objects that `all.rs` acquires together.
+//!
+//! [`SetMember`] defines the order in which all processes acquire members. [`KeptMember`] keeps the lease of an
+//! acquired member from running out while the caller waits for the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +13,7 @@ use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::{GuardInner, WaitQueue};
 
-/// One object of a set. The set's budget replaces that of the request.
+/// One object of a set. The set's wait timeout replaces that of the request.
 #[derive(Clone, Debug)]
 pub(crate) struct SetMember {
     pub(crate) queue: Arc<WaitQueue>,
@@ -18,7 +21,10 @@ pub(crate) struct SetMember {
 }
 
 impl SetMember {
-    /// The position in the order that all processes follow: by name, by the kind of store, and by its addresses.
+    /// The member's position in the order that all processes follow.
+    ///
+    /// Members are sorted by name, then by whether their store has sessions, and last by the addresses of their
+    /// servers.
     pub(super) fn rank(&self) -> impl Ord {
         // A URL may list its hosts in any order.
         let mut addresses = Vec::from_iter(self.queue.core.settings.servers.split([',', ' ']));
@@ -26,11 +32,15 @@ impl SetMember {
         (self.portable_rank(), addresses)
     }
 
-    /// Whether only their addresses tell the two apart. Other processes may know the servers by other names.
+    /// Whether two members are *namesakes*: they have the same name and kind of store, and differ only in their
+    /// servers.
+    ///
+    /// Another process may know those servers by other addresses, and so may sort the two the other way round.
     pub(super) fn is_namesake_of(&self, other: &Self) -> bool {
         self.portable_rank() == other.portable_rank()
     }
 
+    /// The part of the rank that is the same in every process.
     fn portable_rank(&self) -> (&str, bool) {
         (self.queue.target.name.stored(), self.queue.target.is_in_session())
     }
@@ -46,10 +56,13 @@ impl SetMember {
     }
 }
 
-/// A member that the caller has acquired, but cannot use yet.
+/// A member that the caller has acquired, but cannot use until it has the others.
+///
+/// A fixed lease or a `max_hold` keeps running during that wait, and little of it might be left for the caller's work.
+/// So the set *refreshes* the member, which starts both again. A member is *fresh* until a tenth of that time is spent.
 pub(super) struct KeptMember {
     pub(super) guard: Arc<GuardInner>,
-    /// When its lease and its `max_hold` last began, on its keeper's clock.
+    /// When the member's lease and `max_hold` last began, on its keeper's clock.
     since: Moment,
 }
 
@@ -59,7 +72,7 @@ impl KeptMember {
         Self { guard, since }
     }
 
-    /// The time until a tenth of its fixed lease or its `max_hold` is spent. `None` if it has neither.
+    /// How much longer the member stays fresh. `None` if it has neither a fixed lease nor a `max_hold`.
     pub(super) fn fresh_for(&self) -> Option<Duration> {
         let spec = self.guard.hold.spec();
         let fixed = Some(spec.terms.lease.duration()).filter(|_| !spec.terms.lease.is_renewed());
@@ -68,7 +81,7 @@ impl KeptMember {
         Some(self.since.plus(allowed).since(self.guard.core().clock_now()))
     }
 
-    /// Starts its fixed lease and its `max_hold` again, if it has one of them.
+    /// Restarts the member's fixed lease and its `max_hold`, with a request. Does nothing if it has neither.
     pub(super) async fn refresh(&mut self) -> Result<(), Error> {
         if self.fresh_for().is_some() {
             let (hold, now) = (&self.guard.hold, self.guard.core().now());

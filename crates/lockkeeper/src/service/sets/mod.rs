@@ -1,4 +1,7 @@
-//! Acquires [all] of several objects, or [any] one of them, through their ordinary wait queues.
+//! Acquires [all] of several objects, or [any] one of them.
+//!
+//! Both kinds of call use the ordinary wait queues of their objects, so no engine knows of sets. This file has what
+//! they share: [`SetTimeout`], which applies one wait timeout to many acquires.
 
 mod all;
 mod any;
@@ -20,11 +23,15 @@ use crate::error::Error;
 
 type GuardResult = Result<Arc<GuardInner>, Error>;
 
-/// The budget of a call that uses several queues. Their keepers may have different clocks, so it runs on one of them.
+/// The wait timeout of a call that acquires through several wait queues. Its methods acquire within the remaining time.
+///
+/// The queues may belong to keepers with different clocks. So the timeout is measured on the clock of one keeper,
+/// `core`, and is passed to the others as a remaining duration.
 struct SetTimeout<'a> {
     core: &'a Core,
     wait_timeout: WaitTimeout,
     started: Moment,
+    /// When the call times out. [`Moment::MAX`] for a try, and for a call without a wait timeout.
     deadline: Moment,
 }
 
@@ -51,12 +58,12 @@ impl<'a> SetTimeout<'a> {
         self.deadline.since(self.core.clock_now())
     }
 
-    /// The time after `span`, or else the deadline.
+    /// The moment `span` from now, or the deadline if that is earlier.
     fn after(&self, span: Duration) -> Moment {
         self.core.clock_now().plus(span).min(self.deadline)
     }
 
-    /// Waits for one object with the rest of the budget.
+    /// Waits for one object, for the rest of the wait timeout.
     async fn wait_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
         let wait_timeout = match self.wait_timeout {
             WaitTimeout::Within(_) => WaitTimeout::Within(self.left()),
@@ -73,6 +80,7 @@ impl<'a> SetTimeout<'a> {
         self.acquire(queue, request, WaitTimeout::Try).await
     }
 
+    /// Acquires one object with this `wait_timeout`, but never past the call's deadline. It records no metrics.
     async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
             wait_timeout,
@@ -90,11 +98,13 @@ impl<'a> SetTimeout<'a> {
         result
     }
 
-    /// Whether the call goes on after a failed attempt.
+    /// Whether the call continues after `error`: the error is retryable, and the caller is willing to wait and has time
+    /// left.
     fn outlasts(&self, error: &Error) -> bool {
         error.is_retryable() && self.wait_timeout != WaitTimeout::Try && !self.left().is_zero()
     }
 
+    /// The error for a call that has timed out while the object of `queue` was busy.
     fn timed_out(&self, queue: &WaitQueue) -> Error {
         Error::TimedOut {
             name: queue.target.name.to_string(),

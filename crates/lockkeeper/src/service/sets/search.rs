@@ -1,7 +1,21 @@
-//! Finds the free ones among many mutexes, for all callers of a keeper that wait for the same names.
+//! Watches many mutexes, and tells waiting callers which of them are free.
 //!
-//! One background task reads all names in random order, subscribes to them, and reads them again. From then on it
-//! reads a name only after its signal, or when its holder may have expired. It stores nothing on the server.
+//! A caller that wants any one of many mutexes (`any.rs`) waits in the queue of only one. To learn when another becomes
+//! free, it joins a [`Search`]. All callers of a keeper that wait for the same names share one search, so more callers
+//! cause no more reads.
+//!
+//! A search is a background task, which stores nothing on the server. It works in three phases:
+//!
+//! 1. It reads all names once, in random order.
+//! 2. It subscribes to the names, and reads them again, because a release before the subscription sent it no signal.
+//! 3. From then on, it reads a name only after a signal, or when the name's timer is due. The timer covers expired
+//!    leases and lost signals.
+//!
+//! A name that is found free becomes an *offer*. One caller takes the offer, and tries to acquire that mutex. An offer
+//! reserves nothing, so another process may be faster.
+//!
+//! The search also notes when each name last *moved*: when it was found free, or with a new holder. A caller whose own
+//! queue does not move uses this to choose a better one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
@@ -22,39 +36,45 @@ use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::{confirmation, recheck_after};
 use crate::service::{Core, OnDrop, lock};
 
-/// The pause between two rounds of the timer, for each name. So it reads at most 200 names a second.
+/// Limits the reads that timers cause to 200 names a second.
+///
+/// Due names are read together in a round. The pause between two rounds is this time, multiplied by the number of
+/// names.
 const TIMER_PAUSE_PER_NAME: Duration = Duration::from_millis(5);
 
-/// The most subscriptions that await their confirmation.
+/// How many names the task subscribes to at once, before it waits for the server's confirmations.
 const SUBSCRIPTION_BATCH: usize = 500;
 
-/// The layout and the sorted names of the mutexes.
+/// Identifies a search: the layout of its mutexes, and their sorted names.
 type SearchKey = (Layout, Arc<[Name]>);
 
 /// The running searches of a keeper.
 pub(in crate::service) type Searches = Mutex<HashMap<SearchKey, Weak<Search>>>;
 
-/// The callers' share in a search. The task ends with the last one.
+/// The callers' handle on a running search. The background task ends when the last caller drops it.
 #[derive(Debug)]
 pub(in crate::service) struct Search {
     key: SearchKey,
     offers: Arc<Offers>,
+    /// Dropping this sender stops the task.
     _stop: oneshot::Sender<()>,
 }
 
-/// What the task shares with the callers.
+/// The state that the task shares with the callers.
 #[derive(Debug)]
 struct Offers {
     core: Arc<Core>,
+    /// The wait queue of each name, in random order. An *index* in this file is a position in this list.
     queues: Vec<Arc<WaitQueue>>,
-    /// The indices of the queues that were found free, and that no caller has tried since.
+    /// The open offers: the indices of the names that were found free, and that no caller has tried since.
     free: Mutex<BTreeSet<usize>>,
+    /// Wakes one caller when an offer is added.
     added: Notify,
     /// How many callers wait for an offer.
     idle: watch::Sender<usize>,
-    /// For each queue, when it was last found free or with a new holder.
+    /// For each name, when it last moved.
     moved: Vec<AtomicMoment>,
-    /// The errors of the names whose latest read has failed.
+    /// The names whose latest read failed with a transient error, by index, with that error.
     unread: Mutex<BTreeMap<usize, StepError>>,
 }
 
@@ -62,15 +82,16 @@ struct Offers {
 struct WatchedName {
     index: usize,
     subscription: Option<Subscription>,
-    /// The signal count from before the last read.
+    /// The name's signal count from just before the last read. If the count differs, the name must be read again.
     seen: u64,
-    /// A number that changes with the holder, as of the last read.
+    /// Identifies the holder at the last read that found the name busy. If the next read differs, the name has moved.
     turn: Option<u64>,
     /// When the name is read again without a signal.
     due: Moment,
 }
 
 impl WatchedName {
+    /// The number of signals received for this name. 0 before the task has subscribed.
     fn signals(&self) -> u64 {
         self.subscription.as_ref().map_or(0, |own| own.channel().count())
     }
@@ -118,7 +139,9 @@ impl Search {
         search
     }
 
-    /// Tries the names that are found free, until one is granted. Each offer goes to one caller, unless that cancels.
+    /// Takes offers and tries their mutexes, until one is granted or an error is not retryable.
+    ///
+    /// Each offer goes to only one caller. If that caller is cancelled during its attempt, the offer is put back.
     pub(super) async fn try_offers(&self, timeout: &SetTimeout<'_>, request: &Request) -> GuardResult {
         let offers = &self.offers;
         loop {
@@ -132,14 +155,18 @@ impl Search {
             let result = timeout.try_for(&offers.queues[index], request).await;
             cancelled.disarm();
             match result {
-                // The race is lost, or there is an outage, which the caller's wait reports if it lasts.
+                // Another client was faster, or the server is unavailable. Wait for the next offer. If an outage lasts,
+                // the caller's wait in its own queue reports it.
                 Err(error) if error.is_retryable() => {}
                 result => return result,
             }
         }
     }
 
-    /// A random queue that has moved after `since`, unless `own` has moved too.
+    /// Suggests a better queue for a caller that has been waiting in the queue `own`.
+    ///
+    /// Returns a random queue whose name has moved after `since`. Returns `None` if no name has moved, or if the name
+    /// of `own` has moved too. The caller should then stay where it is.
     pub(super) fn faster_than(&self, own: &WaitQueue, since: Moment) -> Option<&Arc<WaitQueue>> {
         let all = self.offers.queues.iter().zip(&self.offers.moved);
         let moved = Vec::from_iter(all.filter_map(|(queue, moved)| (moved.get() > since).then_some(queue)));
@@ -147,7 +174,9 @@ impl Search {
         fastrand::choice(moved).filter(|_| !has_own)
     }
 
-    /// Why some name is not known to be busy, if there is one.
+    /// The error of a name whose latest read failed, if there is one.
+    ///
+    /// A caller that times out reports this error instead, because that name may have been free.
     pub(super) fn failure(&self) -> Option<Error> {
         let unread = lock(&self.offers.unread);
         let (index, error) = unread.first_key_value()?;
@@ -162,7 +191,7 @@ impl Search {
 impl Drop for Search {
     fn drop(&mut self) {
         let mut searches = lock(&self.offers.core.searches);
-        // A new search may have taken the key.
+        // Another caller may already have started a new search for the same names. Its entry must stay.
         if searches.get(&self.key).is_some_and(|known| known.strong_count() == 0) {
             searches.remove(&self.key);
         }
@@ -170,12 +199,13 @@ impl Drop for Search {
 }
 
 impl Offers {
+    /// Offers a name to the callers, and wakes one of them.
     fn add(&self, index: usize) {
         lock(&self.free).insert(index);
         self.added.notify_one();
     }
 
-    /// Keeps the offers current. It never returns.
+    /// The background task, with the three phases that the module's comment lists. It never returns.
     async fn search(&self) {
         let core = &*self.core;
         let mut names = Vec::from_iter((0..self.queues.len()).map(|index| WatchedName {
@@ -185,9 +215,12 @@ impl Offers {
             turn: None,
             due: Moment::MAX,
         }));
+        // Phase 1: read all names.
         self.read(names.iter_mut().collect()).await;
+        // Phase 2: subscribe to them in batches, and read each batch again.
         for batch in names.chunks_mut(SUBSCRIPTION_BATCH) {
-            // The offers so far may serve all callers.
+            // Subscribe only once more callers are waiting than there are offers. The offers so far may be enough for
+            // all.
             let is_needed = |idle: &usize| *idle > lock(&self.free).len();
             drop(self.idle.subscribe().wait_for(is_needed).await);
             let confirmations = batch.iter_mut().map(|name| {
@@ -198,6 +231,7 @@ impl Offers {
             join_all(confirmations).await;
             self.read(batch.iter_mut().collect()).await;
         }
+        // Phase 3: merge the signals of all names into one stream, which only serves to wake this task.
         let signals = names.iter().filter_map(|name| {
             let start = (Arc::clone(name.subscription.as_ref()?.channel()), name.seen);
             let signals = stream::unfold(start, |(channel, seen)| async move {
@@ -211,6 +245,7 @@ impl Offers {
         let timer_pause = TIMER_PAUSE_PER_NAME * u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut next_round = core.now();
         loop {
+            // Sleep until any signal, or until the first name is due. Timers must also wait for the next round.
             let due = names.iter().map(|name| name.due).fold(Moment::MAX, Ord::min);
             let due = due.max(next_round);
             core.timeout_at(due, signals.next()).await;
@@ -218,17 +253,19 @@ impl Offers {
             if now >= due {
                 next_round = now.plus(timer_pause);
             }
+            // Read the names that had a signal. If a round of the timer has begun, also read those that are due.
             let is_stale = |name: &&mut WatchedName| name.signals() != name.seen || now >= due.max(name.due);
             let stale = names.iter_mut().filter(is_stale).collect();
             self.read(stale).await;
         }
     }
 
-    /// Reads the names, and offers those that are free.
+    /// Reads the names, offers those that are free, and sets when each is read again without a signal.
     async fn read(&self, mut names: Vec<&mut WatchedName>) {
         let (core, settings) = (&self.core, &self.core.settings);
         let mut wanted = Vec::new();
         for name in &mut names {
+            // Take the count before the read, so that a signal during the read causes another one.
             name.seen = name.signals();
             wanted.push(self.queues[name.index].target.name.clone());
         }
@@ -237,12 +274,15 @@ impl Offers {
             let name = &mut *names[position];
             let now = core.clock_now();
             let (index, channel) = (name.index, name.subscription.as_ref().map(Subscription::channel));
-            // No signal may follow if another process acquires a free name, or if the offer is not used.
+            // Unless the name turns out to be busy, read it again soon. No signal may come for a free name, whether
+            // another process acquires it or no caller uses the offer.
             let mut pause = settings.recheck_unsubscribed;
             lock(&self.unread).remove(&index);
             match found {
                 Ok(Some(found)) => {
                     lock(&self.free).remove(&index);
+                    // If the engine does not identify the holder, the number of release messages shows a change of
+                    // holder.
                     let turn = found.turn.or(channel.map(|channel| channel.messages()));
                     if std::mem::replace(&mut name.turn, turn).is_some_and(|last| Some(last) != turn) {
                         self.moved[index].set(now);
@@ -255,7 +295,8 @@ impl Offers {
                     self.add(index);
                 }
                 Err(error) if error.is_transient() => drop(lock(&self.unread).insert(index, error)),
-                // A user who may not read the name may still acquire it.
+                // The read may lack a permission that an acquire does not need. So offer the name, and let the attempt
+                // decide.
                 Err(_) => self.add(index),
             }
             name.due = now.plus(pause);

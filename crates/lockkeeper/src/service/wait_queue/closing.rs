@@ -1,4 +1,9 @@
-//! Empties the wait queues of a keeper that closes, and waits for queues to empty.
+//! Empties the wait queues when a keeper closes, and waits for the clean-up after waiters that have left.
+//!
+//! [`ClosingQueue`] fails the waiters of a closing keeper, releases its holds, and reports how that went.
+//!
+//! A queue is *withdrawing* when its last waiter has left, but the server may still have that waiter's queue entry or a
+//! grant for it. [`WithdrawalFlush`] keeps the process from exiting before that is cleaned up.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,7 +15,7 @@ use crate::error::LossReason;
 use crate::service::flush::Unflushed;
 use crate::service::{Core, lock};
 
-/// Attempts do not signal their end, which keeps them cheap. So closing polls for it.
+/// How often to check whether a queue's requests have ended. Polling spares every attempt the cost of a notification.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether the last waiter has left, while the server may still have its queue entry or a grant for it.
@@ -18,17 +23,20 @@ fn is_withdrawing(state: &QueueState) -> bool {
     !state.has_waiters() && (state.is_attempting() || state.is_releasing())
 }
 
-/// Delays the exit of the process while a queue withdraws. In a session, its entry would block other processes.
+/// Delays the exit of the process while a queue is withdrawing.
 ///
-/// It changes only while the queue's state is locked.
+/// On a store with sessions, an entry that was left behind would block other processes until its session expires.
+///
+/// This value changes only while the queue's state is locked.
 #[derive(Debug, Default)]
 pub(super) struct WithdrawalFlush {
-    /// Lets all other events skip the mutex.
+    /// Whether `unflushed` may be set. Every event of the queue checks this, and a flag is cheaper than the mutex.
     is_pending: AtomicBool,
     unflushed: Mutex<Option<Unflushed>>,
 }
 
 impl WithdrawalFlush {
+    /// Starts to delay the exit if the queue is withdrawing. It is called when a waiter leaves.
     pub(super) fn begin(&self, state: &QueueState, core: &Core) {
         if is_withdrawing(state) {
             *lock(&self.unflushed) = core.flush.begin();
@@ -36,6 +44,7 @@ impl WithdrawalFlush {
         }
     }
 
+    /// Stops delaying the exit once the withdrawal is over. It is called after each event.
     pub(super) fn end_if_withdrawn(&self, state: &QueueState) {
         if self.is_pending.load(Ordering::Relaxed) && !is_withdrawing(state) {
             *lock(&self.unflushed) = None;
@@ -45,7 +54,7 @@ impl WithdrawalFlush {
 }
 
 impl WaitQueue {
-    /// Waits until the server has nothing of a waiter that has left, or of a guard that was dropped.
+    /// Waits until the clean-up is done for waiters that have left, and for guards that were dropped.
     pub(crate) async fn withdrawn(&self) {
         while is_withdrawing(&lock(&self.state)) {
             self.core.executor.sleep(SETTLE_POLL_INTERVAL).await;
@@ -58,7 +67,7 @@ impl WaitQueue {
 #[derive(Clone)]
 pub(crate) struct ClosingQueue {
     queue: Arc<WaitQueue>,
-    /// Whether a release was in flight at some time since.
+    /// Whether a release has been in flight at any time since the keeper began to close.
     has_released: bool,
 }
 
@@ -66,7 +75,7 @@ impl ClosingQueue {
     /// Fails all waiters of a keeper, and starts to release all its holds.
     pub(crate) fn close_all(core: &Core) -> Vec<Self> {
         let queues = core.queues.all();
-        // The waiters go first, so that no released lock is handed to one of them.
+        // Fail the waiters first, so that no lock is handed off to one of them.
         queues.iter().for_each(|queue| queue.update(QueueState::dismiss));
         let mut closing: Vec<_> = queues
             .into_iter()
@@ -90,7 +99,7 @@ impl ClosingQueue {
         }
     }
 
-    /// What closing has achieved so far.
+    /// How the releases of this queue have ended so far.
     pub(crate) fn outcome(&self) -> ReleaseOutcome {
         let state = lock(&self.queue.state);
         match state.last_release {

@@ -1,7 +1,10 @@
-//! Upgrades and downgrades a hold on a read-write lock, in one atomic step.
+//! Upgrades a read hold to a write hold, or downgrades a write hold to a read hold. Both are called *conversions*.
 //!
-//! The new hold has its own owner id. If the outcome is unknown, both ids are revoked, so that neither stays on the
-//! server without a holder.
+//! A conversion is one atomic acquire step that names the old hold, so no other client can get the lock in between.
+//! Readers and writers have separate wait queues, so the new guard belongs to another queue than the old one.
+//!
+//! The new hold has its own owner id. If the outcome of the step is unknown, the server may have either hold. Both ids
+//! are then revoked, so that neither stays on the server without a holder.
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -36,7 +39,8 @@ impl GuardInner {
 
     /// Turns the guard of the only reader into a write guard of the queue `to`.
     ///
-    /// After a refusal the read guard is unchanged. If the outcome is unknown, it is lost.
+    /// If the lock is busy, or the request fails without effect, the read guard stays valid. If the outcome is unknown,
+    /// the read guard is lost.
     pub(crate) async fn upgrade(self: &Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
         self.check()?;
         let hold = &self.hold;
@@ -47,7 +51,8 @@ impl GuardInner {
             to.core.renewal.add(hold);
         };
         hold.is_converting.store(true, Ordering::Release);
-        // Either this sees a guard that re-enters right now, or `check_not_converting` sees the conversion.
+        // Another thread may re-enter the hold right now. With the two fences, either the check below sees its guard,
+        // or its call of `check_not_converting` sees the conversion.
         fence(Ordering::SeqCst);
         if Arc::strong_count(self) > 1 {
             keep_reading();
@@ -80,7 +85,8 @@ impl GuardInner {
         Err(error)
     }
 
-    /// Refuses re-entry during an upgrade, which would end the hold under the new guard.
+    /// Rejects re-entry during an upgrade. The upgrade ends the read hold, which the re-entering guard would still rely
+    /// on.
     pub(crate) fn check_not_converting(&self) -> Result<(), Error> {
         fence(Ordering::SeqCst);
         if self.hold.is_converting.load(Ordering::Acquire) {
@@ -91,6 +97,7 @@ impl GuardInner {
         Ok(())
     }
 
+    /// The error for a conversion while re-entrant guards share the hold.
     fn shared_error(&self) -> Error {
         let name = &self.queue.target.name;
         let detail = format!("cannot upgrade or downgrade \"{name}\": other guards share the hold; release them first");
@@ -103,6 +110,7 @@ struct Conversion<'a> {
     from: &'a GuardInner,
     to: &'a Arc<WaitQueue>,
     attempt: Arc<Attempt>,
+    /// Whether it is known which of the two holds the server has, so that nothing needs to be revoked.
     is_resolved: bool,
 }
 
@@ -110,7 +118,8 @@ impl<'a> Conversion<'a> {
     /// Prepares an attempt with the lease of the old hold and the rest of its `max_hold`.
     fn new(from: &'a GuardInner, to: &'a Arc<WaitQueue>) -> Self {
         let hold = &from.hold;
-        // Never derived from the old id: a conversion back would reuse an id whose revocation may still be running.
+        // The new id is random, and not derived from the old one. Otherwise a conversion back would reuse the old id,
+        // and a revocation of that id that is still running could end the new hold.
         let owner = to.target.spec.owner_ids.next(&to.core.owners, 1);
         let mut spec = hold.spec().clone();
         spec.max_hold =

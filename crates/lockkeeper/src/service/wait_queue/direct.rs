@@ -1,4 +1,8 @@
-//! The direct attempt: the first request of a caller that need not wait for other callers of its process.
+//! The direct attempt: an acquire that the caller sends from its own future.
+//!
+//! This is the path of an uncontended call. It avoids the dispatcher, and so a switch to the keeper's thread. The
+//! queue's state allows it for a caller that has no other local caller ahead of it, and for a try that needs the
+//! server's reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +17,13 @@ use crate::service::attempt::{Attempt, AttemptOutcome, WaitTimeout, Request};
 use crate::service::traffic::{RequestClass, ServerTraffic};
 
 impl WaitQueue {
-    /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
+    /// Makes a direct attempt. If the attempt is not granted, a caller that is willing to wait becomes the head of the
+    /// queue.
     ///
-    /// Returns `None` if the grant had expired on arrival, or if [`wait`](Self::wait) does.
+    /// `first` says that later callers of a mutex wait for the outcome of this attempt.
+    ///
+    /// Returns `None` if the caller must start over: the grant had expired on arrival, or [`wait`](Self::wait) returned
+    /// `None`.
     pub(super) async fn attempt_directly(
         self: &Arc<Self>,
         request: &Request,
@@ -26,7 +34,9 @@ impl WaitQueue {
         let (core, settings) = (&self.core, &self.core.settings);
         let waits = request.wait_timeout != WaitTimeout::Try;
         let mut attempt = Attempt::new(core, &self.target, request, 1);
-        // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
+        // For most objects, the first request already says that the caller will wait, so that the server can record it.
+        // An ordinary mutex on Redis is the exception, because a remote hand-off needs a subscription. There the
+        // dispatcher asks for the queue entry later, once it has subscribed.
         if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
             attempt.request_entry(settings, started);
         }
@@ -39,6 +49,7 @@ impl WaitQueue {
             attempt.accept_fair_handoff(settings);
         }
         let attempt = Arc::new(attempt);
+        // The caller may drop this future at any await. These two closures then clean up.
         let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
         let outcome = self.send_directly(&attempt, first, retry_deadline).await;
@@ -75,7 +86,7 @@ impl WaitQueue {
         self.wait(&queued?, started, retry_deadline.deadline).await
     }
 
-    /// Sends the attempt once nothing of this process is in its way.
+    /// Sends the attempt, after waiting for anything in this process that must come first.
     async fn send_directly(
         self: &Arc<Self>,
         attempt: &Arc<Attempt>,
@@ -84,6 +95,7 @@ impl WaitQueue {
     ) -> AttemptOutcome {
         let (core, name) = (&self.core, &self.target.name);
         let server = core.server_of(name);
+        // The first caller of an idle mutex usually has nothing to wait for, and skips this.
         if !first || server.is_backlogged() || core.releases.includes(name) {
             let admitted = core.wait_while_answered(name, "reply to a release", &mut retry_deadline, self.admitted(&server));
             if let Err(failures) = Box::pin(admitted).await {
@@ -96,10 +108,11 @@ impl WaitQueue {
         }
     }
 
-    /// Waits until a direct attempt may be sent.
+    /// Waits until a direct attempt may be sent: after a backlog of revocations, earlier releases, and any yield.
     async fn admitted(self: &Arc<Self>, server: &ServerTraffic) {
         server.has_room().await;
-        // Earlier releases of this process may be on another connection. Do not overtake them.
+        // An earlier release of this process may be on another connection. An attempt that overtook it would find the
+        // lock busy.
         self.core.releases_settled(&self.target).await;
         // A caller that locks again and again must not starve other processes.
         while self.target.spec.has_one_hold()
@@ -109,12 +122,13 @@ impl WaitQueue {
         }
     }
 
-    /// Lets an attempt of a burst queue on the keeper's thread.
+    /// Runs the attempt on the keeper's thread, because too many direct requests are in flight (`service/traffic.rs`).
     async fn run_as_overflow(self: &Arc<Self>, attempt: &Arc<Attempt>, retry_deadline: RetryDeadline) -> AttemptOutcome {
         let (core, queued) = (Arc::clone(&self.core), Arc::clone(attempt));
         let work = async move { queued.run_in_turn(&core, RequestClass::Call, retry_deadline).await };
         let (queue, attempt) = (Arc::clone(self), Arc::clone(attempt));
-        // The caller has just left, and its own revocation may have found nothing to undo.
+        // This runs if the grant arrives just after the caller was cancelled. The caller's own revocation may have come
+        // too early to find anything to undo.
         let revoke = move |outcome| {
             if let AttemptOutcome::Granted(_) = outcome {
                 queue.revoke(&attempt);

@@ -1,7 +1,11 @@
-//! The dispatcher: the background task that acquires for the head of the queue.
+//! The dispatcher: the background task that acquires the object for the head of a wait queue.
 //!
-//! It runs on the keeper's executor, so a caller that is not polled, or whose runtime has ended, cannot block the other
-//! waiters. It stops when the queue is empty.
+//! It runs a loop. It asks the queue's state what to do next (`state/next.rs`), and then subscribes, sends an attempt
+//! or sleeps. A grant comes from an attempt or from a remote hand-off, and goes to the waiter that is the head at that
+//! time. The dispatcher starts with the first waiter, and stops when the queue is empty.
+//!
+//! It runs on the keeper's executor. If the head sent its own requests, a caller that is not polled, or whose runtime
+//! has ended, would block all waiters behind it.
 
 use std::future::pending;
 use std::pin::pin;
@@ -25,16 +29,21 @@ use crate::service::traffic::RequestClass;
 use crate::service::waiting::confirmation;
 use crate::service::{OnDrop, lock};
 
-/// The time allowed for one request of a polling waiter.
+/// The time that is allowed for one request, when the dispatcher tells the server how long it will keep polling.
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
-/// A process starves if it is refused for this long although the object is released meanwhile.
+/// A process is *starving* if it finds the object busy for this long, although there are releases meanwhile.
+///
+/// It then asks the server for priority.
 const STARVING_AFTER: Duration = Duration::from_secs(1);
 
-/// Processes that have starved for this long draw lots for the priority, by claiming a random longer wait. The oldest
-/// may never be able to use its turn, because it is too far away or wants too many permits.
+/// After starving for this long, a process reports a random waiting time instead of the true one.
+///
+/// The server gives the priority to the longest wait. But the oldest process may never be able to use its turn, because
+/// it is too far away or wants too many permits. Random times let the priority move among the processes.
 const LOTS_AFTER: Duration = Duration::from_secs(10);
 
+/// Spawns the dispatcher of a queue.
 pub(super) fn start(queue: &Arc<WaitQueue>) {
     let dispatcher = Dispatcher {
         queue: Arc::clone(queue),
@@ -53,17 +62,19 @@ struct Dispatcher {
     queue: Arc<WaitQueue>,
     /// The subscription to releases of the object.
     subscription: Option<Subscription>,
-    /// The process channel, which delivers hand-off messages.
+    /// The subscription to the *process channel*, on which the server announces remote hand-offs to this process.
     handoff_subscription: Option<Subscription>,
     /// The signal count of the process channel when it was last read.
     handoffs_seen: u64,
     /// Whether a hand-off has arrived, even one that a request must confirm.
     was_handed_off: bool,
-    /// Set while a subscribed caller waits for a fair mutex.
+    /// For a fair mutex: the waiter's position among the waiters of this process, of which only the first polls.
     position: Option<PollPosition>,
-    /// Identifies this process in a priority on the server.
+    /// The random id with which this dispatcher asks the server for priority.
     starving_id: Option<u32>,
-    /// Whether a semaphore without permits was logged. A wait without a timeout has no other way to report it.
+    /// Whether the dispatcher has logged that the semaphore's permits are not set.
+    ///
+    /// A wait without a timeout never returns an error for that, so only the log can show it.
     has_warned: bool,
 }
 
@@ -97,7 +108,7 @@ impl Dispatcher {
         }
     }
 
-    /// Sleeps until an event or the timer. The timer guarantees progress; signals only make it faster.
+    /// Sleeps until the pause ends, a signal arrives, the queue changes or `hold` is lost.
     async fn pause(&self, pause: DispatcherPause, hold: Option<&Hold>) {
         if pause.until <= self.queue.core.clock_now() {
             return;
@@ -114,7 +125,8 @@ impl Dispatcher {
                 None => pending().await,
             }
         };
-        // The reply to a release wakes the dispatcher. Waking it earlier would only delay that request.
+        // Only the loss of the hold ends the pause, and not its release. The dispatcher could not send anything before
+        // the reply to that release, which wakes it anyway. Waking it earlier would only delay the release.
         let hold_lost = async {
             let Some(hold) = hold else { return pending().await };
             hold.marked_lost().await;
@@ -129,7 +141,9 @@ impl Dispatcher {
         }
     }
 
-    /// Makes the attempts at the same time. Each grant is used as soon as it arrives.
+    /// Makes the attempt for the head, and at the same time one for each of `followers` waiters behind it.
+    ///
+    /// Only a semaphore has followers. Each grant is used as soon as it arrives.
     async fn attempt_with_followers(&mut self, waiter: &Arc<LocalWaiter>, block: u32, followers: usize) {
         let queue = Arc::clone(&self.queue);
         let followers = join_all((0..followers).map(|_| queue.attempt_for_follower(&waiter.request)));
@@ -140,6 +154,9 @@ impl Dispatcher {
         }
     }
 
+    /// Makes one attempt for the head of the queue, and reports the outcome to the state.
+    ///
+    /// If all waiters leave meanwhile, the attempt is cancelled and its owner id is revoked.
     async fn attempt(&mut self, waiter: &Arc<LocalWaiter>, block: u32) {
         let attempt = self.attempt_for(waiter, block);
         *lock(&attempt.starving) = self.starving();
@@ -156,9 +173,12 @@ impl Dispatcher {
         let now = core.now();
         let was_woken =
             self.was_handed_off || subscription.is_some_and(|subscription| subscription.channel().messages() > 0);
+        // For a fair mutex, the outcome also concerns the other waiters of this process, which rely on this one to
+        // poll.
         match (&outcome, &mut self.position) {
             (AttemptOutcome::Failed(_), Some(position)) => position.report_failure(),
-            // The server may have lost its queue, and then it will not wake the next waiter either.
+            // The lock was granted although no signal came. The server may have lost its queue, and then it will not
+            // wake the next waiter either. So that waiter polls at once.
             (AttemptOutcome::Granted(_), Some(position)) if !was_woken => position.next_poll = Duration::ZERO,
             (AttemptOutcome::Busy(_), position) => PollPosition::follow_entry(position, queue, attempt.replied_at()),
             _ => {}
@@ -186,13 +206,17 @@ impl Dispatcher {
         }
     }
 
-    /// When to extend the entry for a remote hand-off after a refusal, or to ask for one.
+    /// After a busy reply: the milliseconds until the queue entry for a remote hand-off must be refreshed or requested.
+    ///
+    /// `is_kept` says whether the attempt has kept its entry. Returns `None` if the waiter uses no such entry.
     fn next_entry_ms(&self, attempt: &Attempt, is_kept: bool) -> Option<u64> {
         if self.queue.target.hands_off_remotely() && attempt.has_entry() {
             // A revoked queue entry is replaced at once.
             return Some(if is_kept { attempt.retry_after_ms() } else { 1 });
         }
-        // The name's channel may have been live already, for another caller, while this one was not yet confirmed.
+        // The attempt asked for no entry, because a subscription was not yet confirmed. That may have been the process
+        // channel, while the lock's channel was already live for another caller. Ask for an entry as soon as both are
+        // live.
         self.handoff_subscription.as_ref()?;
         let unsubscribed = whole_milliseconds(self.queue.core.settings.recheck_unsubscribed);
         Some(if self.is_subscribed() { 1 } else { unsubscribed })
@@ -200,7 +224,8 @@ impl Dispatcher {
 
     /// Suspends the polling of a fair waiter that is not the first of its process.
     fn leave_polling_to_first(&self, state: &mut QueueState, seen: Option<Seen>) {
-        // The state is locked, so a first waiter that leaves now resumes the polling afterwards.
+        // The first waiter may leave at this moment. It needs this queue's state to resume the polling, and the state
+        // is locked. So it resumes the polling after this suspends it, and the wake-up is not lost.
         if let Some(seen) = seen.filter(|_| self.position.as_ref().is_some_and(|own| !own.is_first())) {
             state.suspend_polling(seen);
         }
@@ -216,11 +241,11 @@ impl Dispatcher {
         let queue = &self.queue;
         let request = &waiter.request;
         let is_woken = request.polling.is_none() && self.is_subscribed();
-        // A remote hand-off goes only to a process that hears of it.
+        // Ask for an entry for a remote hand-off only if the notice of that hand-off can reach this process.
         let may_enqueue = !queue.target.hands_off_remotely() || (is_woken && self.handoff_subscription.is_some());
         if let Some(entry) = queue.update(QueueState::take_entry) {
             if may_enqueue && entry.suits(request, block) {
-                // The earlier requests were refused, so the lease need not count from them.
+                // The earlier requests found the object busy, so the lease of a grant need not count from them.
                 entry.step.requests.forget_answered();
                 return entry;
             }
@@ -230,16 +255,20 @@ impl Dispatcher {
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }
+        // A waiter that depends on polling tells the server so. Releases then occasionally leave the lock free for it.
         let busy_since = lock(&queue.state).busy_since();
         if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, is_woken)) {
             attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
-            // A yield is meant for pollers, but not for the one whose own release has just started it.
+            // A yield is meant for waiters that poll, so they normally ignore it. But if this process has only just
+            // begun to wait, its own release may have started the yield, and it must leave the lock to the others.
             attempt.step.yields = is_woken || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
         }
         Arc::new(attempt)
     }
 
-    /// The request for priority, if this process starves. A wait for one long hold needs none.
+    /// The request for priority, if this process is starving.
+    ///
+    /// A process that has seen no release is not starving. It is only waiting for one long hold.
     fn starving(&mut self) -> Option<Starving> {
         let waited = self
             .queue
@@ -257,13 +286,15 @@ impl Dispatcher {
         })
     }
 
-    /// Whether the server has confirmed all subscriptions, and there is one.
+    /// Whether the dispatcher has subscribed, and the server has confirmed all its subscriptions.
     fn is_subscribed(&self) -> bool {
         let is_live = |subscription: &Subscription| subscription.channel().is_live();
         self.subscription.as_ref().is_some_and(is_live) && self.handoff_subscription.iter().all(is_live)
     }
 
-    /// The longest pause between the attempts of a waiter that depends on polling, without its jitter.
+    /// The longest pause between the attempts of a waiter that depends on polling, without jitter.
+    ///
+    /// Returns `None` if the waiter can rely on signals.
     fn poll_pause(&self, request: &Request, is_woken: bool) -> Option<Duration> {
         let settings = &self.queue.core.settings;
         match request.polling {
@@ -273,7 +304,9 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the grant of a remote hand-off, if one has arrived on the process channel or a fair waiter's own.
+    /// Processes the unread notices, and returns the grant if one of them is a usable remote hand-off.
+    ///
+    /// Notices arrive on the process channel. For a fair mutex, they arrive on the waiter's own channel.
     fn read_handoffs(&mut self, now: Moment) -> Option<Grant> {
         let channel = match &self.handoff_subscription {
             Some(process) => process.channel(),
@@ -311,8 +344,9 @@ impl Dispatcher {
         let mut state = lock(&self.queue.state);
         let channel = subscription.channel();
         state.subscribed(topic, channel);
-        // A fair waiter behind another has not missed its turn, so it need not repeat its request. In a session, it may
-        // have missed the loss of its entry.
+        // A waiter normally retries after subscribing, because it may have missed a signal. A fair waiter behind
+        // another local waiter cannot have missed its turn, so it skips that request. On a store with sessions it does
+        // retry, because it may have missed the loss of its entry.
         if target.queues_each_caller() && channel.messages() == 0 {
             self.leave_polling_to_first(&mut state, Some(channel.seen(true)));
         }
@@ -322,6 +356,8 @@ impl Dispatcher {
 }
 
 impl WaitQueue {
+    /// Waits until the queue has no waiters. Only the dispatcher calls this, because it consumes the dispatcher's
+    /// wake-ups.
     async fn empties(&self) {
         while lock(&self.state).has_waiters() {
             self.changed.notified().await;
@@ -342,9 +378,10 @@ impl WaitQueue {
         }
     }
 
-    /// Makes one more attempt beside that of the head. It has no queue entry, and reports no error.
+    /// Makes an additional attempt for a semaphore, beside that of the head. It has no queue entry, and reports no
+    /// error.
     ///
-    /// Every grant goes to the head of the queue, so the order of the replies does not matter.
+    /// Every grant goes to the current head of the queue, so the order of the replies does not matter.
     async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
         let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
         let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, 1));

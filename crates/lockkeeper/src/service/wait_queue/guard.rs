@@ -1,4 +1,8 @@
-//! The shared inside of every guard, and the ways in which it ends.
+//! [`GuardInner`], which every public guard wraps, and the ways in which a guard ends.
+//!
+//! - `unlock` hands the hold off to the next local waiter, or else releases it and waits for the reply.
+//! - Dropping the guard does the same, but leaves the release to a background task (`revocation.rs`).
+//! - `forget` ends the guard without a release.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +27,9 @@ pub(crate) struct GuardInner {
     pub(crate) queue: Arc<WaitQueue>,
     pub(crate) hold: Arc<Hold>,
     pub(crate) token: Token,
+    /// When the guard was created, for the metric of how long locks are held.
     started: Moment,
+    /// Whether the guard has already been unlocked or forgotten, so that dropping it does nothing.
     ended: AtomicBool,
 }
 
@@ -60,7 +66,7 @@ impl GuardInner {
         self.loss().map_or(Ok(()), |reason| Err(Error::Lost(reason)))
     }
 
-    /// Extends the lease to at least `terms` from now. It tries until the hold's deadline.
+    /// Extends the lease to at least `terms` from now. Transient failures are retried until the hold's deadline.
     pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
         let (hold, core) = (&self.hold, self.core());
         core.own_record.cover(terms.milliseconds);
@@ -110,7 +116,7 @@ impl GuardInner {
             queue.core.meters.count(Counted::LocalHandoff);
             return Ok(Some(Unlocked::HandedOff));
         }
-        // The key of a lost hold may still exist.
+        // If the hold was already lost, its key may still exist on the server. So its owner id is revoked.
         let ended = queue.end_hold(hold, true, now);
         ended.map(|()| None).inspect_err(|_| queue.revoke_hold(hold))
     }
@@ -148,7 +154,8 @@ impl Drop for GuardInner {
 impl WaitQueue {
     /// Releases a hold that has ended locally, and waits for the reply.
     ///
-    /// If the request fails or the future is dropped, a revocation takes over. So it does in a burst of unlocks.
+    /// The caller's future normally sends the release. A background revocation takes over if that request fails, if the
+    /// future is dropped, or if too many direct requests are in flight.
     async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
         let (core, server) = (&self.core, self.core.server_of(&self.target.name));
         // The caller does not wait past the deadline, when the lease expires anyway.
@@ -157,7 +164,8 @@ impl WaitQueue {
         let timeout = hold
             .request_timeout(core.settings.response_timeout)
             .min(deadline.since(now));
-        // If this future is still polled, its request has ended well before this.
+        // Later attempts wait for this release, but only until `overdue`. If this future is still being polled, its
+        // request has ended well before then.
         let overdue = now.plus(timeout + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
         let sent = match server.direct_slot() {
@@ -196,6 +204,7 @@ impl WaitQueue {
         cancelled.disarm();
         let answer = answer?;
         self.released(Some(answer.reply));
+        // An unanswered acquire or renewal of this owner id may still run, so this release is not final.
         if answer.open_for.is_some() {
             self.revoke_released(hold, &answer);
         }

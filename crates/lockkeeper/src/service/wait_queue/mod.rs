@@ -1,11 +1,16 @@
-//! The wait queue, in which the callers of one process wait for an object.
+//! The wait queue, in which the callers of one keeper wait for an object.
 //!
-//! A caller that finds the queue empty sends its request from its own future. This is a [`direct`] attempt. Other callers
-//! wait while one background task, the [`dispatcher`], sends requests for the head of the queue.
+//! Every acquire starts at [`WaitQueue::acquire`]. The queue exists so that many local waiters cost the server no more
+//! than one. A caller that finds the queue empty sends its request from its own future, as a [`direct`] attempt. Other
+//! callers wait in the queue. One background task, the [`dispatcher`], then sends requests for the first waiter, the
+//! *head*.
 //!
-//! A process has at most one hold on a mutex, and its waiters send no requests while it does. The hold moves from
-//! caller to caller by *local hand-off*, within the hand-off budget. For other objects, each caller gets its own
+//! A process has at most one hold on a mutex, and its waiters send no requests while it has that hold. The hold moves
+//! from caller to caller by *local hand-off*, within the hand-off budget. For other objects, each caller gets its own
 //! hold.
+//!
+//! The queue in this module is in memory. Many objects also have a queue on the server, and a *queue entry* always
+//! means a waiter's record there.
 //!
 //! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
@@ -59,19 +64,19 @@ pub(crate) struct WaitQueue {
     state: Mutex<QueueState>,
     /// Wakes the dispatcher.
     changed: Notify,
-    /// Used only in the shared queue of a fair mutex.
+    /// Decides which waiter of a fair mutex polls the server. It is used only in the queue that all callers share.
     poll_order: PollOrder,
     withdrawal: WithdrawalFlush,
 }
 
 impl WaitQueue {
-    /// Acquires the object within the request's budget.
+    /// Acquires the object within the request's wait timeout.
     pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<GuardInner>, Error> {
         let retry_deadline = self.core.settings.retry_deadline(request.wait_timeout, self.core.now());
         self.acquire_with(request, retry_deadline).await
     }
 
-    /// Like [`acquire`](Self::acquire), with another patience than that of the budget.
+    /// Like [`acquire`](Self::acquire), with an explicit retry deadline instead of one derived from the wait timeout.
     pub(super) async fn acquire_with(
         self: &Arc<Self>,
         request: &Request,
@@ -84,14 +89,17 @@ impl WaitQueue {
         result
     }
 
-    /// Like [`acquire`](Self::acquire), for one part of a call. That call checks the target and records its result.
+    /// Like [`acquire`](Self::acquire), but without checking the target and without recording metrics.
+    ///
+    /// A set of locks acquires many times in one call, and does both itself.
     pub(super) async fn acquire_uncounted(
         self: &Arc<Self>,
         request: &Request,
         retry_deadline: RetryDeadline,
     ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
-        // Readers and fair waiters do not wait for each other locally. The server orders them.
+        // Readers and the waiters of a fair mutex do not wait for each other locally, because the server orders them.
+        // Each of them therefore gets a private queue.
         let queue = if self.target.spec.has_local_queue() || request.wait_timeout == WaitTimeout::Try {
             Arc::clone(self)
         } else {
@@ -102,6 +110,10 @@ impl WaitQueue {
         self.core.check_open().and(result)
     }
 
+    /// Makes a direct attempt or waits in this queue, as the state decides.
+    ///
+    /// The caller starts over if its grant had expired before it could use it, or if it did not pick up its guard in
+    /// time.
     async fn acquire_from(
         self: &Arc<Self>,
         request: &Request,
@@ -115,7 +127,8 @@ impl WaitQueue {
             Box::pin(self.await_session(opening, &mut retry_deadline)).await?;
         }
         loop {
-            // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
+            // `check_open` runs while the state is locked. A closing keeper fails only the waiters that are already
+            // queued, so no caller may join the queue after that.
             let now = retry_deadline.since;
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(Error::busy(&self.target.name, time_left)),
@@ -138,7 +151,10 @@ impl WaitQueue {
         }
     }
 
-    /// Waits until the session for a try is open. That takes several requests, so it gets the patience of a waiter.
+    /// Waits until the session that a try needs is open.
+    ///
+    /// Opening it takes several requests, which is more than a try has time for. So this wait has the retry deadline of
+    /// a call without a wait timeout. Afterwards the try's own `retry_deadline` starts again.
     async fn await_session(
         &self,
         opening: impl Future<Output = Result<(), StepError>>,
@@ -163,7 +179,9 @@ impl WaitQueue {
         }
     }
 
-    /// Waits in the queue. Returns `None` if the caller was polled too late to use its guard.
+    /// Waits in the queue for a guard or an error, at most until `deadline`.
+    ///
+    /// Returns `None` if the caller's future was polled too late, so that its guard was taken back or is already lost.
     async fn wait(
         self: &Arc<Self>,
         waiter: &Arc<LocalWaiter>,
@@ -183,6 +201,7 @@ impl WaitQueue {
         if deadline == Moment::MAX {
             cooperative(ready).await;
         } else {
+            // Wake once shortly before the deadline, to look up the holder for the error message.
             let mut until = lookup_time(started, deadline);
             while cooperative(self.core.timeout_at(until, &mut ready)).await.is_none() && until < deadline {
                 self.core.look_up_holder(&self.target.name);
@@ -190,7 +209,7 @@ impl WaitQueue {
             }
         }
         let Some(result) = waiter.take() else {
-            // Once the last waiter has left, the queue forgets what it was waiting for.
+            // Build the error before `leave` runs. Once the last waiter has left, the queue forgets why it was waiting.
             let is_late = self.core.now() >= deadline;
             return if is_late {
                 Err(self.deadline_error(started))
@@ -204,7 +223,7 @@ impl WaitQueue {
         Ok(guard.loss().is_none().then_some(guard))
     }
 
-    /// The error of a call that ends with its direct attempt. Even a try has a `deadline` if it is part of a set.
+    /// The error of a call that ends because its direct attempt failed. A try has a `deadline` only as a part of a set.
     fn attempt_error(&self, failures: FailureStreak, started: Moment, deadline: Moment) -> Error {
         if self.core.clock_now() >= deadline {
             self.core
@@ -214,7 +233,7 @@ impl WaitQueue {
         }
     }
 
-    /// The error of a waiter that began at `started`, and has reached its deadline.
+    /// The error for a waiter that began at `started`, and has reached its wait timeout.
     pub(super) fn deadline_error(self: &Arc<Self>, started: Moment) -> Error {
         let core = &self.core;
         let now = self.core.now();
@@ -229,7 +248,7 @@ impl WaitQueue {
             .with_unset(is_unset)
     }
 
-    /// The holds, and the number of callers that are waiting for one.
+    /// The current holds, and the number of callers that are waiting for the object.
     pub(crate) fn users(&self) -> (Vec<Arc<Hold>>, usize) {
         lock(&self.state).users()
     }
@@ -285,9 +304,9 @@ impl WaitQueue {
         false
     }
 
-    /// Ends a hold locally, or returns why it was already lost.
+    /// Ends a hold in this process and stops its renewal. Fails with the reason if the hold was already lost.
     ///
-    /// On success with `will_release`, the caller must send the release. Later attempts wait for its reply.
+    /// If this succeeds with `will_release`, the caller must send the release. Later attempts wait for its reply.
     fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Result<(), LossReason> {
         let before = hold.state(now);
         let will_release = will_release && !matches!(before, HoldState::Lost(_));
@@ -302,7 +321,7 @@ impl WaitQueue {
         }
     }
 
-    /// Makes later attempts wait for a matching call of [`released`](Self::released).
+    /// Counts a release as in flight. Later attempts wait until [`released`](Self::released) reports its reply.
     fn begin_release(&self) {
         let now = self.core.clock_now();
         lock(&self.state).begin_release(now);
@@ -324,7 +343,10 @@ impl WaitQueue {
         result
     }
 
-    /// Like [`update`](Self::update), for an event that reads the state of the hold at `now`.
+    /// Like [`update`](Self::update), for an event that checks at `now` whether the hold is lost.
+    ///
+    /// That check marks an expired hold as lost, which wakes other tasks. No waker may run while the state is locked.
+    /// So this function marks such a hold first, with the state unlocked.
     fn update_at<R>(self: &Arc<Self>, now: Moment, event: impl FnOnce(&mut QueueState) -> R) -> R {
         let mut state = lock(&self.state);
         while let Some(expired) = state.expired(now) {
@@ -338,7 +360,10 @@ impl WaitQueue {
         result
     }
 
-    /// Unlocks the state and runs its commands. A waker can run any code, even the drop of a guard of this queue.
+    /// Unlocks the state, and then runs the commands that the last event has recorded.
+    ///
+    /// The commands wake tasks, and a waker can run any code. It may even drop a guard of this queue, which would
+    /// deadlock if the state were still locked.
     fn run_commands(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>) {
         let commands = std::mem::take(&mut state.commands);
         self.withdrawal.end_if_withdrawn(&state);

@@ -1,7 +1,11 @@
-//! Lets one waiter of a fair mutex poll for its whole process.
+//! Lets one waiter of a fair mutex poll the server on behalf of its whole process.
 //!
-//! Each caller has its own entry on the server, its own channel and a private queue. Only the first of them polls. The
-//! others sleep without a timer until they get a message or become first, so their number costs the server nothing.
+//! A fair mutex serves callers in their order of arrival. So each caller has its own entry on the server, its own
+//! channel, and a private wait queue with a dispatcher. Signals can be lost, so waiters must also poll. If all of them
+//! did, a thousand waiters would send a thousand times the requests.
+//!
+//! Only the earliest waiter of the process can be next, so only that one polls. The others sleep without a timer, until
+//! they get a signal or become the first. The [`PollOrder`] tracks which waiter is first.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,18 +19,21 @@ use crate::service::lock;
 /// How long a waiter that has become first waits before it polls. In a fast queue it gets the lock sooner.
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(50);
 
-/// One caller in so many declines the hand-off. The lock is then briefly free for pollers outside the queue, such as
+/// One in this many callers does not accept a remote hand-off.
+///
+/// When its turn comes, the lock is briefly free. That gives a chance to clients that poll outside the queue, such as
 /// Redisson's spin lock.
 const CALLERS_PER_FREE_LOCK: u32 = 32;
 
-/// The stamp of a waiter's enqueuing, and the number of its caller.
+/// Orders the waiters: the stamp at which the server queued a waiter, and the number of its caller to break ties.
 type PollKey = (u64, Option<u64>);
 
 /// The subscribed waiters of one process for one fair mutex.
 #[derive(Debug, Default)]
 pub(super) struct PollOrder {
-    /// Their private queues.
+    /// The private queue of each waiter, in the server's order.
     waiters: Mutex<BTreeMap<PollKey, Arc<WaitQueue>>>,
+    /// Counts the callers, for [`CALLERS_PER_FREE_LOCK`].
     callers: AtomicU32,
 }
 
@@ -37,8 +44,9 @@ impl PollOrder {
     }
 }
 
-/// One waiter's position in the [`PollOrder`]. Dropping the first makes the next waiter poll.
+/// One waiter's position in the [`PollOrder`]. When the first position is dropped, the next waiter starts to poll.
 pub(super) struct PollPosition {
+    /// The shared queue of the mutex, which owns the [`PollOrder`].
     shared: Arc<WaitQueue>,
     key: PollKey,
     /// How soon after the drop the next waiter polls.
@@ -60,7 +68,10 @@ impl PollPosition {
         Self { shared, key, next_poll }
     }
 
-    /// Updates a position on a store with sessions. There each refusal has the stamp of the entry, which may be new.
+    /// Updates a waiter's position after a busy reply, on a store with sessions.
+    ///
+    /// There each busy reply has the stamp of the waiter's entry. If the entry was lost and created again, the stamp
+    /// differs, and the waiter has moved to the back.
     pub(super) fn follow_entry(position: &mut Option<Self>, queue: &Arc<WaitQueue>, stamp: Option<u64>) {
         let is_ordered = queue.target.is_in_session() && queue.target.spec.kind == ObjectKind::FairMutex;
         if is_ordered && position.as_ref().map(|own| own.key.0) != stamp {
@@ -68,13 +79,16 @@ impl PollPosition {
         }
     }
 
-    /// Whether no waiter was enqueued earlier. Any of those with the same time may be the first, so they all poll.
+    /// Whether no local waiter was queued earlier. If several have the same stamp, any may be the first, so they all
+    /// poll.
     pub(super) fn is_first(&self) -> bool {
         let waiters = lock(&self.shared.poll_order.waiters);
         waiters.keys().next().is_some_and(|first| first.0 == self.key.0)
     }
 
-    /// Makes all waiters poll after the first has failed to, so that each of them reports the failure in time.
+    /// Makes all waiters poll at once, if this waiter is the first and its request has failed.
+    ///
+    /// The others send no requests, so they would otherwise not notice an outage and report it in time.
     pub(super) fn report_failure(&self) {
         if self.is_first() {
             let waiters: Vec<_> = lock(&self.shared.poll_order.waiters).values().cloned().collect();
@@ -99,6 +113,7 @@ impl Drop for PollPosition {
     }
 }
 
+/// Makes the waiter of a private queue poll again, `after` this time.
 fn resume_polling(queue: &Arc<WaitQueue>, after: Duration) {
     let at = queue.core.clock_now().plus(after);
     queue.update(|state| state.resume_polling(at));

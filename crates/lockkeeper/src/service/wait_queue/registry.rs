@@ -89,7 +89,7 @@ impl Core {
 }
 
 impl WaitQueue {
-    /// A new queue for the same object, which only one caller uses.
+    /// Creates a private queue for the same object, which only one caller uses. Readers and fair waiters get one each.
     pub(super) fn private(&self) -> Arc<Self> {
         let key = QueueKey {
             caller: Some(self.core.queues.private_callers.fetch_add(1, Ordering::Relaxed)),

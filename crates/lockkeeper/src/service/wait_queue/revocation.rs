@@ -1,8 +1,12 @@
-//! Revokes owner ids on the server, in the background.
+//! Releases owner ids in the background, and makes sure that nothing of them stays on the server.
 //!
 //! A request that was sent cannot be recalled, so an unanswered acquire may run after the release that should undo it.
-//! A *revocation* therefore repeats the release until the reply is final, which means that no earlier request can still
-//! run. A revoked owner id is never used again.
+//! A *revocation* therefore sends the release again and again until a reply is *final*, which means that no earlier
+//! request can still run. A revoked owner id is never used again.
+//!
+//! Every background release is a [`Revocation`], including that of a dropped guard. Usually no request is unanswered,
+//! and the first reply is final. The methods of [`WaitQueue`] below start one for each situation. They differ mainly in
+//! whether the queue's next attempt waits for the first reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +26,9 @@ use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
 
 impl WaitQueue {
-    /// Takes over an unlock that has `failed`, or was not sent. Returns the receiver of the first reply.
+    /// Takes over the release of an `unlock` call, and returns a receiver for the first reply.
+    ///
+    /// `failed` is the error of the caller's own request, or `None` if the caller has sent none.
     pub(super) fn release_for_caller(
         self: &Arc<Self>,
         hold: &Hold,
@@ -53,7 +59,8 @@ impl WaitQueue {
     /// Revokes the owner id of a hold whose release was answered, but is not final.
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
-        // Otherwise each attempt after an unlock would wait for a quorum's slowest node.
+        // If a majority of a quorum has released the lock, later attempts need not wait for this revocation. Otherwise
+        // each attempt after an unlock would wait for the slowest node.
         revocation.only_retries = answer.outvotes_leftovers;
         revocation.start();
     }
@@ -82,11 +89,13 @@ pub(super) struct Revocation {
     release: Release,
     requests: Arc<InFlightRequests>,
     lease: Duration,
-    /// When the key has expired even if no release arrives.
+    /// When the key has certainly expired, even if no release arrives. The revocation gives up then.
     expires: Moment,
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
-    /// Whether the object is available already. No attempt and no other release must then wait for this one.
+    /// Whether the object is already available, and the revocation only cleans up slow nodes of a quorum.
+    ///
+    /// No attempt and no other release then has to wait for this one.
     only_retries: bool,
     /// Whether the queue is waiting for the first reply.
     queue_waits: bool,
@@ -123,20 +132,27 @@ impl Revocation {
         Self::new(queue, attempt, release, attempt.step.lease)
     }
 
-    /// Reports the first reply to the queue, which must already count this release as in flight.
+    /// Makes the revocation report its first reply to the queue, so that the queue's next attempt follows the release.
+    ///
+    /// The queue must already count this release as in flight.
     pub(super) const fn in_order(mut self) -> Self {
         self.queue_waits = true;
         self
     }
 
-    /// Marks a release that is not the ordinary end of its hold. It may find nothing, so it takes the general script.
+    /// Marks a release that follows a failure or a cancellation.
+    ///
+    /// The lock may already be gone. Redis' cheap release does not handle that, so this release uses the general
+    /// script.
     const fn after_fault(mut self) -> Self {
         self.release.is_uncontended = false;
         self
     }
 
+    /// Starts the background task, unless no request of the owner id can have had an effect.
     pub(super) fn start(mut self) {
-        // Outside tokio, a cancelled acquire may still be on its way to the keeper's thread.
+        // Forbid further acquires under this owner id. If the caller runs outside tokio, its cancelled acquire may
+        // still be on its way to the keeper's thread, and must not be sent after this release.
         self.requests.retire();
         if self.requests.had_no_effect() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
@@ -163,7 +179,8 @@ impl Revocation {
                 core.sleep_until(again).await;
                 let server = core.server_of(&self.release.target.name);
                 let slot = if self.only_retries {
-                    // A quorum's silent node makes these repeats slow and many, so they use only spare slots.
+                    // If a node of a quorum is silent, there are many of these retries, and each is slow. They use only
+                    // spare slots, so that they delay no real release.
                     server.free_slot(RequestClass::Call)
                 } else {
                     Some(server.slot(RequestClass::Release).await)
@@ -179,7 +196,7 @@ impl Revocation {
         core.executor.spawn_short(task);
     }
 
-    /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
+    /// Sends the release once. Returns when to send it again, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
@@ -197,7 +214,9 @@ impl Revocation {
                     released => released,
                 }));
                 self.only_retries = answer.outvotes_leftovers;
-                // A late request usually arrives soon. So repeat early and often, and once more when none can run.
+                // If the reply is final, `?` ends the revocation. Otherwise an earlier request may still run. It
+                // usually arrives soon, so release again after a short backoff, and at the latest just after its
+                // use-by.
                 answer
                     .open_for?
                     .saturating_add(Duration::from_millis(1))

@@ -1,4 +1,7 @@
-//! A caller in the wait queue, with the slot that receives its result.
+//! A caller that waits in the queue, with the slot through which it receives its guard or error.
+//!
+//! The dispatcher, or a holder that hands off locally, puts the result into the slot and wakes the caller. The caller
+//! *picks up* the result when its future is next polled. That may never happen, so the queue can take a guard back.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
@@ -16,6 +19,7 @@ type WaitResult = Result<Arc<GuardInner>, Error>;
 #[derive(Debug)]
 pub(super) struct LocalWaiter {
     pub(super) request: Request,
+    /// When the caller began to wait.
     pub(super) since: Moment,
     /// The number of attempts made for this waiter.
     pub(super) attempts: AtomicU32,
@@ -40,7 +44,8 @@ impl LocalWaiter {
         })
     }
 
-    /// Whether both waiters want the same hold and wait for the same signals, so that one can resume the other's pause.
+    /// Whether both waiters want the same hold and wait for signals. A busy reply for one then applies to the other
+    /// too.
     pub(super) fn waits_like(&self, other: &Self) -> bool {
         self.request.polling.is_none() && other.request.polling.is_none() && self.request.spec == other.request.spec
     }

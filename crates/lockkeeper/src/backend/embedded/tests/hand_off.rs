@@ -79,7 +79,7 @@ impl Scene {
         self.acquire(self.ask(process))
     }
 
-    /// Sends an acquire that is refused and enqueued.
+    /// Sends an acquire that finds the lock busy and is enqueued.
     fn enqueue(&self, process: &WaitingProcess) -> Busy {
         match self.wait(process) {
             Acquired::Busy(busy) => busy,
@@ -326,7 +326,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
             scene.release(&holder, false);
             scene.acquire(Acquire {
                 waiting: None,
-                // Its own refusals during a yield must not prolong the record.
+                // Its own busy replies during a yield must not prolong the record.
                 polls_for: 300,
                 ..scene.ask(&holder)
             })

@@ -216,7 +216,7 @@ fn readers_come_after_a_writer_that_waits() {
     stage.ask(asking(&read, &reader, 10_000, None));
     assert_eq!(stage.ask_after(&write, &writer, 0), busy(10_000, Some(1_000)));
     assert_eq!(stage.inspect(&read).waiting.len(), 1);
-    // While others read, a new reader is refused however long it has waited.
+    // While others read, a new reader finds the lock busy however long it has waited.
     assert_eq!(stage.ask(asking(&read, &late, 10_000, None)), busy(10_000, None));
     assert_eq!(stage.ask_after(&read, &late, 0), busy(10_000, Some(2_001)));
     assert_eq!(stage.ask_after(&read, &late, 5_000), busy(10_000, Some(2_001)));

@@ -236,7 +236,7 @@ fn both_keys_of_a_semaphore_with_a_ttl_expire_together() {
 }
 
 #[test]
-fn a_repeated_change_is_answered_and_not_made_again() {
+fn a_retried_change_is_answered_and_not_made_again() {
     let stage = Stage::new(&SEMAPHORE);
     let idempotency_key = stage.owners.next();
     for _ in 0..3 {

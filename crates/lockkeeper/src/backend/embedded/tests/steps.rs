@@ -233,7 +233,7 @@ fn a_grant_record_lasts_as_long_as_its_hold() {
 }
 
 #[test]
-fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
+fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
     let (first, _) = stage.granted(&target, &owner, 5000, 1);

@@ -1,15 +1,15 @@
--- barrier/arrive: adds a participant to the current round. The last one opens the round, unless it has an action to run
--- first.
+-- barrier/arrive: adds a participant to the current round. The last participant opens the round, unless it must first
+-- run an action. In that case it opens the round later, with barrier/open.
 --
 -- KEYS[1]  the barrier: a hash of `mode`, the number of participants, the current round and the broken rounds
 -- KEYS[2]  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[3]  the signal channel
--- KEYS[4]  this participant's seat: "round index"
+-- KEYS[4]  this participant's seat, which records where it has arrived: "<round> <arrival index>"
 --
 -- ARGV[1]  participant id
 -- ARGV[2]  lease in milliseconds
 -- ARGV[3]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[4]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[4]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 -- ARGV[5]  the number of participants per round
 -- ARGV[6]  1 if the participant runs an action when it arrives last, else 0
 --
@@ -34,6 +34,7 @@ local barrier, other = read_barrier()
 if other then
   return {3, now, other}
 end
+-- A participant that already has a seat is retrying.
 if read_seat() then
   return heartbeat(barrier, participant, lease)
 end
@@ -55,7 +56,8 @@ local nearest = next_expiry()
 extend_lease(participant, lease)
 if index + 1 < parties or ARGV[6] == '1' then
   if nearest and next_expiry() < nearest then
-    -- This lease expires first, so the other participants must poll sooner than they planned.
+    -- This lease expires before all others. They time their polls by the earliest expiry, so they must learn the new
+    -- one.
     publish(KEYS[3], '0')
   end
   if index + 1 < parties then

@@ -1,10 +1,14 @@
-//! The embedded steps of the barrier.
+//! The embedded steps of the barrier. They do on the in-memory store what its Lua scripts do on Redis.
 //!
-//! A barrier is a hash with the current round, a sorted set with the leases of its participants, and a *seat* for
-//! each participant. The seat records the round and the arrival index, so a late request still learns how it ended.
+//! A barrier consists of these keys:
 //!
-//! A past round has opened if it is still on record and not listed as broken. So an opened round needs no entry, and
-//! a round whose data was lost counts as broken.
+//! - A hash with the current round and the recent broken rounds ([`BarrierRecord`]).
+//! - A sorted set of the participants in the current round, scored by the expiry of their leases.
+//! - A *seat* for each participant: a key with its round and its arrival index. The seat outlives the round, so a
+//!   participant whose request comes late still learns how its round has ended.
+//!
+//! A past round counts as opened if the hash still covers it and does not list it as broken. So the hash needs no entry
+//! for an opened round, and a round whose data was lost counts as broken.
 
 use super::record::{BarrierRecord, read};
 use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT};
@@ -42,7 +46,9 @@ impl Steps for BarrierSteps {
 
 /// The state and the keys on which one step works.
 struct BarrierContext<'a, 'b> {
+    /// The barrier's hash as the step has read it, or `None` if the barrier does not exist.
     barrier: Option<BarrierRecord>,
+    /// The key of the sorted set of participants.
     leases_key: String,
     seat_key: String,
     participant: &'a str,
@@ -51,6 +57,8 @@ struct BarrierContext<'a, 'b> {
 }
 
 impl BarrierContext<'_, '_> {
+    /// Adds the participant to the current round. If it already has a seat, the request is a retry and acts as a
+    /// heartbeat.
     fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> ParticipantState {
         if self.seat().is_some() {
             return self.heartbeat(lease);
@@ -77,6 +85,8 @@ impl BarrierContext<'_, '_> {
         state
     }
 
+    /// Gives the participant its seat. The last participant opens the round, unless it must first run its action
+    /// (`acts`).
     fn take_seat(&mut self, barrier: &mut BarrierRecord, lease: u64, acts: bool) -> ParticipantState {
         let (round, index) = (barrier.round, self.waiting());
         let (seat, stored) = (BarrierSeat { round, index }, format!("{round} {index}"));
@@ -89,7 +99,8 @@ impl BarrierContext<'_, '_> {
         let before = self.time_left();
         self.extend_lease(lease);
         if self.time_left() < before {
-            // This lease expires first, so the other participants must poll sooner than they planned.
+            // This participant's lease expires before all others. They time their polls by the earliest expiry, so they
+            // are woken to learn the new one.
             self.store.publish(self.target.channel(), 0);
         }
         if !is_last {
@@ -99,6 +110,7 @@ impl BarrierContext<'_, '_> {
         ParticipantState::Acting(seat)
     }
 
+    /// Renews the participant's lease, and returns the state of its round.
     fn heartbeat(&mut self, lease: u64) -> ParticipantState {
         let (mut barrier, seat) = match self.running_round() {
             Ok(live) => live,
@@ -113,6 +125,7 @@ impl BarrierContext<'_, '_> {
         self.waiting_state(seat)
     }
 
+    /// Opens the round, if this participant has arrived last and has run its action.
     fn open(&mut self) -> ParticipantState {
         let (mut barrier, seat) = match self.running_round() {
             Ok(live) => live,
@@ -127,6 +140,7 @@ impl BarrierContext<'_, '_> {
         ParticipantState::Opened(seat)
     }
 
+    /// Removes the participant. That breaks its round, unless the round has already ended.
     fn leave(&mut self) -> ParticipantState {
         let Some(seat) = self.seat() else {
             self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
@@ -143,6 +157,7 @@ impl BarrierContext<'_, '_> {
         ParticipantState::Left
     }
 
+    /// Starts a new round. The current one is recorded as broken if it has participants.
     fn reset(&mut self, parties: u64) -> Outcome {
         let mut barrier = match self.barrier.take() {
             None => BarrierRecord::new(parties, self.store.now.server_time),
@@ -177,7 +192,8 @@ impl BarrierContext<'_, '_> {
         })
     }
 
-    /// The barrier and the seat while the participant's round is running, or else how that round ended.
+    /// Returns the barrier and the participant's seat if its round is still running. The error says how the round has
+    /// ended.
     fn running_round(&mut self) -> Result<(BarrierRecord, BarrierSeat), ParticipantState> {
         let seat = self.seat().ok_or(ParticipantState::Broken)?;
         let mut barrier = self.barrier.take().ok_or(ParticipantState::Broken)?;
@@ -251,13 +267,15 @@ impl BarrierContext<'_, '_> {
         Some(self.store.now.until(first))
     }
 
+    /// Stores the hash, and makes it last for at least `lease` plus the idle TTL.
     fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
         self.store.update(self.target.key(), Value::Hash(barrier.fields()));
         self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
     }
 
-    /// Shortens the life of a barrier that has no round in progress. Only the participants of the last one still need
-    /// it, for as long as their seats last.
+    /// Shortens the TTL of a barrier whose new round has no participants yet.
+    ///
+    /// Only the participants of the previous round still need the hash, and only for as long as their seats last.
     fn vacate(&mut self) {
         let key = self.target.key();
         let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);

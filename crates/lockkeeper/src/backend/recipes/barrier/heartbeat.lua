@@ -3,12 +3,12 @@
 -- KEYS[1]  the barrier: a hash of `mode`, the number of participants, the current round and the broken rounds
 -- KEYS[2]  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[3]  the signal channel
--- KEYS[4]  this participant's seat: "round index"
+-- KEYS[4]  this participant's seat, which records where it has arrived: "<round> <arrival index>"
 --
 -- ARGV[1]  participant id
 -- ARGV[2]  lease in milliseconds
 -- ARGV[3]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[4]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[4]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 --
 -- Reply    {0, server time, ${WAITING}, round, index, left}  waiting; the next lease expires in `left` milliseconds
 --          {0, server time, ${ACTING}, round, index}         arrived last, and must run its action

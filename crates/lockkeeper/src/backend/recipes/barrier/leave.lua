@@ -3,7 +3,7 @@
 -- KEYS[1]  the barrier: a hash of `mode`, the number of participants, the current round and the broken rounds
 -- KEYS[2]  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[3]  the signal channel
--- KEYS[4]  this participant's seat: "round index"
+-- KEYS[4]  this participant's seat, which records where it has arrived: "<round> <arrival index>"
 --
 -- Reply    {0, server time, ${OPENED}, round, index}  the round has opened
 --          {0, server time, ${BROKEN}}                the round is broken or no longer on record
@@ -17,7 +17,7 @@ if other then
 end
 local round, index = read_seat()
 if not round then
-  -- A late arrive request finds this seat, whose round counts as broken.
+  -- The participant's arrive request may still be on its way. It will find this seat, whose round counts as broken.
   call('SET', KEYS[4], '${REVOKED_SEAT}', 'PX', '${IDEMPOTENCY_TTL}')
   return {0, now, ${LEFT}}
 end

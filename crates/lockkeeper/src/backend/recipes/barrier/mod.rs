@@ -1,4 +1,11 @@
-//! The cyclic barrier. Redisson has none: the layout is ours.
+//! The cyclic barrier. Redisson has no such object, so the layout is Lockkeeper's own.
+//!
+//! Participants arrive at the barrier in *rounds*. A round *opens* when the configured number of them, the *parties*,
+//! has arrived, and the next round then begins. A round *breaks* if a participant leaves early or its lease expires.
+//! The barrier then stays broken until it is reset or expires.
+//!
+//! `embedded` explains what is stored, and has the steps in Rust. `record` is the barrier's hash, and `redis` builds
+//! the calls of the Lua scripts.
 
 mod embedded;
 pub(crate) mod record;
@@ -11,18 +18,21 @@ use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
 use crate::engine::Inspection;
 
-/// How long a broken barrier lasts, or one whose participants have died, in milliseconds.
+/// How long the keys of a broken or abandoned barrier stay after the last lease, in milliseconds.
 pub(crate) const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
 
-/// How many broken rounds a barrier records. Every round before those counts as broken.
+/// How many broken rounds a barrier remembers. All rounds before the remembered ones count as broken.
 const MAX_BROKEN_ROUNDS: usize = 32;
 
-/// The seat of a participant that left before its arrive request ran. That request then finds a broken round.
+/// The seat that is stored for a participant that leaves before its arrive request has run.
+///
+/// It names round 0, which counts as broken. So the delayed request does not add the participant to the current round.
 const REVOKED_SEAT: &str = "0 0";
 
+/// Implements the barrier's embedded steps and its script calls.
 pub(super) struct BarrierSteps;
 
-/// Reports the state and the participants; `None` if the hash is malformed.
+/// Describes a barrier for an inspection: its state and its participants. `None` if the hash is malformed.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let parties = fields.get("parties")?.parse().ok()?;
     // An expired lease has broken the round, even if no step has recorded that yet.

@@ -3,7 +3,7 @@
 -- KEYS[1]  the barrier: a hash of `mode`, the number of participants, the current round and the broken rounds
 -- KEYS[2]  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[3]  the signal channel
--- KEYS[4]  this participant's seat: "round index"
+-- KEYS[4]  this participant's seat, which records where it has arrived: "<round> <arrival index>"
 --
 -- ARGV[1]  participant id
 --

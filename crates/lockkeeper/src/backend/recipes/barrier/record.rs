@@ -1,4 +1,7 @@
-//! The hash of a barrier.
+//! The hash of a barrier as a Rust struct, which the embedded steps read, change and write back.
+//!
+//! The hash has the current round, and enough history to tell a late participant whether its round has opened or
+//! broken.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,13 +10,18 @@ use crate::backend::recipes::store::{Store, wrong_kind};
 use crate::backend::recipes::stored::{BARRIER_MODE, NUMBER_LIMIT};
 use crate::engine::{BarrierSeat, ParticipantState, StepError, Target};
 
+/// The fields of a barrier's hash.
 #[derive(Default)]
 pub(crate) struct BarrierRecord {
+    /// The number of participants that a round needs.
     pub(crate) parties: u64,
+    /// The number of the current round. Round numbers follow the server time in microseconds, and always rise.
     pub(crate) round: u64,
+    /// Whether the current round is broken.
     pub(crate) broken: bool,
-    /// The oldest round that is still on record.
+    /// The oldest round whose outcome is still known. Earlier rounds count as broken.
     pub(crate) since: u64,
+    /// The recent rounds that have broken, oldest first. Any other past round from `since` on has opened.
     pub(crate) broken_rounds: VecDeque<u64>,
     /// The participant that arrived last, while its action runs.
     pub(crate) acting: Option<String>,
@@ -29,6 +37,7 @@ pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<Barr
         .transpose()
 }
 
+/// Parses the fields of the hash. Returns `None` if they are malformed.
 pub(crate) fn parse(fields: &BTreeMap<String, String>) -> Option<BarrierRecord> {
     let number = |field: &str| fields.get(field)?.parse().ok().filter(|number| *number < NUMBER_LIMIT);
     let rounds = fields.get("broken_rounds").map_or("", String::as_str);
@@ -55,6 +64,7 @@ impl BarrierRecord {
         }
     }
 
+    /// The fields to store in the hash.
     pub(crate) fn fields(&self) -> BTreeMap<String, String> {
         let rounds: Vec<String> = self.broken_rounds.iter().map(u64::to_string).collect();
         let mut fields = BTreeMap::new();

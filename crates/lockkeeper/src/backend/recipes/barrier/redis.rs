@@ -1,4 +1,6 @@
-//! The script calls of the barrier.
+//! Builds the script calls of the barrier, and parses their replies.
+//!
+//! The header of each Lua file in this folder describes the keys, the arguments and the reply.
 
 use redis::Value;
 
@@ -11,7 +13,7 @@ use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,
 };
 
-// How a reply encodes each `ParticipantState`.
+// The numbers by which the scripts' replies encode each `ParticipantState`.
 const WAITING: u64 = 0;
 const ACTING: u64 = 1;
 const OPENED: u64 = 2;

@@ -3,10 +3,10 @@
 -- KEYS[1]  the barrier: a hash of `mode`, the number of participants, the current round and the broken rounds
 -- KEYS[2]  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[3]  the signal channel
--- KEYS[4]  the stored result for this idempotency key
+-- KEYS[4]  the result of this operation, stored under its idempotency key so that a retry finds it
 --
 -- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[2]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 -- ARGV[3]  the new number of participants per round
 --
 -- Reply    {0, server time, 1}     done; a retry gets the same reply and changes nothing

@@ -1,4 +1,7 @@
--- Functions for the barrier, with the keys of barrier/arrive. embedded.rs explains what is stored.
+-- Functions for the barrier's scripts. embedded.rs explains what is stored.
+--
+-- KEYS[1] is the barrier's hash, KEYS[2] the participants of the current round, and KEYS[3] the signal channel. KEYS[4]
+-- is the participant's seat, which records its round and its arrival index.
 
 -- Parses a non-negative integer that Lua can represent exactly.
 local function parse_number(text)
@@ -46,7 +49,7 @@ local function read_seat()
   return tonumber(round), tonumber(index)
 end
 
--- Returns the reply for a round that has ended, or nil if it has not.
+-- Returns the reply for a participant whose round has opened or broken, or nil if the round is still running.
 local function end_of(barrier, round, index)
   if not barrier or not round then
     return {0, now, ${BROKEN}}
@@ -82,6 +85,7 @@ local function dismiss()
   publish(KEYS[3], '0')
 end
 
+-- Breaks the current round, and wakes its participants.
 local function break_round(barrier)
   record_broken(barrier)
   call('HSET', KEYS[1], 'broken', '1')
@@ -91,6 +95,8 @@ local function break_round(barrier)
   extend(KEYS[1], '${BARRIER_IDLE_TTL}')
 end
 
+-- Starts a new round, and wakes the participants of the old one. Only they still need the hash, so its TTL is
+-- shortened.
 local function start_next_round(barrier)
   barrier.round = math.max(barrier.round + 1, now)
   call('HSET', KEYS[1], 'round', integer(barrier.round))
@@ -114,7 +120,7 @@ local function break_if_expired(barrier)
   end
 end
 
--- Returns the reply if the participant's round has ended; or nothing, its round and its arrival index.
+-- Returns a reply if the participant's round has ended. Otherwise returns nil, the round and the arrival index.
 local function check_round(barrier, participant)
   local round, index = read_seat()
   local ended = end_of(barrier, round, index)

@@ -4,14 +4,14 @@
 -- KEYS[2]  the leased permits, which exist only if the name belongs to a semaphore that leases them
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the number of permits granted to this owner id, or 0 once it is revoked
--- KEYS[5]  the yield record
+-- KEYS[5]  the yield record: says for which waiters a free object is kept (turns/record.rs)
 --
 -- ARGV[1]  the number of permits
 -- ARGV[2]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[3]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[4]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
+-- ARGV[3]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[4]  the role in priorities (turns/priority.rs): empty to ignore them, "id waited" if starving, else 0
 --
--- Reply    {0, server time}        granted; so is a retry
+-- Reply    {0, server time}        granted; a retry gets the same reply
 --          {1, server time, -1}    too few permits, or the owner id is revoked
 --          {1, server time, left, retry}  the same; the caller has the priority, and retries in `retry` ms
 --          {2, server time}        the use-by has passed or is too far ahead

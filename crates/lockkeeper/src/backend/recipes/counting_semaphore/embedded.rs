@@ -1,6 +1,8 @@
-//! The embedded steps of the counting semaphore.
+//! The embedded steps of the counting semaphore. They do the same as the Lua scripts in this folder.
 //!
-//! Its permits have no owner. A grant is recorded only for as long as a duplicate of its request may arrive.
+//! Its permits have no owner, so the counter cannot show whether an acquire has already run. Each grant is therefore
+//! recorded under its owner id, for as long as a retry may arrive. With that record, a retry takes no further permits,
+//! and a cancelled acquire can be undone. The value 0 marks an owner id as revoked.
 
 use super::CountingSemaphoreSteps;
 use crate::backend::recipes::number::read_counter;
@@ -23,8 +25,8 @@ impl Steps for CountingSemaphoreSteps {
             });
         }
         let wanted = i64::from(step.permits);
-        let refusal = (read_counter(store, target)?.unwrap_or(0) < wanted).then_some(busy);
-        if let Some(busy) = check_priority(store, step, refusal) {
+        let busy_reply = (read_counter(store, target)?.unwrap_or(0) < wanted).then_some(busy);
+        if let Some(busy) = check_priority(store, step, busy_reply) {
             return Ok(Acquired::Busy(busy));
         }
         add(store, target, -wanted);

@@ -1,4 +1,4 @@
-//! The script calls of the counting semaphore.
+//! Builds the script calls of the counting semaphore. For its operations, it uses the scripts of the other semaphore.
 
 use super::CountingSemaphoreSteps;
 use crate::backend::recipes::calls::{Calls, Window, counter_call};

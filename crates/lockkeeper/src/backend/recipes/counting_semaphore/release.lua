@@ -6,7 +6,7 @@
 -- KEYS[4]  the signal channel
 -- KEYS[5]  the number of permits granted to this owner id, or 0 once it is revoked
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             this owner had no permits
 --          {3, server time, kind}       a key holds another kind of object
 --

@@ -1,4 +1,6 @@
-//! The embedded steps of the election. The start and the end of each term are published, but an expiry is not.
+//! The embedded steps of the election. They do on the in-memory store what its Lua scripts do on Redis.
+//!
+//! A message is published when a term starts, and when a release ends it. A term that expires ends without a message.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
@@ -12,9 +14,9 @@ impl Steps for ElectionSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let leader = held_by(store, target, owner)?;
-        let refusal = (leader == HeldBy::Other).then(|| Busy::until(store.ttl(target.key())));
+        let busy_reply = (leader == HeldBy::Other).then(|| Busy::until(store.ttl(target.key())));
         if leader != HeldBy::Caller
-            && let Some(busy) = check_priority(store, step, refusal)
+            && let Some(busy) = check_priority(store, step, busy_reply)
         {
             return Ok(Acquired::Busy(busy));
         }

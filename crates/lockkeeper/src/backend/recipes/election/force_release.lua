@@ -3,7 +3,7 @@
 -- KEYS[1]  the election: a hash of `mode`, the leader's owner id with the candidate's description, and its grant record
 -- KEYS[2]  the channel that announces the start and the end of each term
 --
--- Reply    {0, server time, receivers}  ended
+-- Reply    {0, server time, receivers}  ended; `receivers` subscribers got the signal
 --          {1, server time}             there was no leader
 --          {3, server time, kind}       a key holds another kind of object
 --

@@ -1,4 +1,11 @@
-//! The election: a hash in our own layout, with the leader's owner id, its candidate's description and its grant record.
+//! The election. Redisson has no such object, so the layout is Lockkeeper's own.
+//!
+//! An election is stored much like a mutex: a hash under its name, whose TTL is the leader's lease. It has three
+//! fields:
+//!
+//! - `mode`, which is always `election`;
+//! - the leader's owner id, whose value is the candidate's description;
+//! - the grant record, whose fencing token is the number of the term.
 
 mod embedded;
 #[cfg(feature = "redis")]
@@ -11,13 +18,15 @@ use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection};
 
-/// The messages on the channel.
+/// The message that is published when a term ends.
 const TERM_ENDED: i64 = 0;
+/// The message that is published when a term starts.
 const TERM_STARTED: i64 = 1;
 
+/// Implements the election's embedded steps and its script calls.
 pub(super) struct ElectionSteps;
 
-/// Reports the leader, with the term as the token.
+/// Describes an election for an inspection: its leader, and the term as the token. `None` if the hash is malformed.
 pub(super) fn inspect(
     fields: &BTreeMap<String, String>,
     stored: &StoredKeys,

@@ -1,4 +1,4 @@
-//! The script calls of the election.
+//! Builds the script calls of the election. Each Lua file's header describes its keys and arguments.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};

@@ -5,7 +5,7 @@
 --
 -- ARGV[1]  owner id
 --
--- Reply    {0, server time, receivers}  ended
+-- Reply    {0, server time, receivers}  ended; `receivers` subscribers got the signal
 --          {1, server time}             this owner does not lead
 --          {3, server time, kind}       a key holds another kind of object
 --

@@ -1,4 +1,4 @@
--- The end of a term. KEYS[1] is the election and KEYS[2] its channel.
+-- The function that both release scripts of the election share. KEYS[1] is the election, and KEYS[2] its channel.
 
 -- Ends the term of `owner`, or of any leader if that is nil. Returns the reply.
 local function end_term(owner)

@@ -1,9 +1,10 @@
 --!df flags=allow-undeclared-keys
--- fair_mutex/acquire: grants the fair mutex to the head of its queue, or enqueues the caller.
+-- fair_mutex/acquire: grants the free mutex if the caller is the head of the queue or the queue is empty. Otherwise it
+-- enqueues the caller. queue.rs explains the rules and the terms.
 --
--- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
--- KEYS[2]  the clock key: a sorted set of the last tokens
--- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
+-- KEYS[1]  the lock: a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record with the hold's tokens
+-- KEYS[2]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
+-- KEYS[3]  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
 -- KEYS[4]  the fair queue: a list of owner ids, head first
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
 -- KEYS[6]  the signal channel; also the prefix of each waiter's channel
@@ -11,9 +12,9 @@
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  the most tokens to reserve
+-- ARGV[3]  the maximum number of fencing tokens to reserve
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[5]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 -- ARGV[6]  grace: how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it then
 --          neither enqueues nor overtakes
 --
@@ -32,7 +33,7 @@ local tail = pcall('LINDEX', KEYS[4], '-1')
 -- Enqueues the caller, or extends its timeout and that of the last waiter.
 local function enqueue(timeout)
   local length, is_queued = call('LLEN', KEYS[4]), call('ZSCORE', KEYS[5], owner)
-  -- The two keys differ only if one was evicted or deleted.
+  -- The list and the timeouts differ in length only if one of the keys was evicted or deleted. The list then decides.
   if call('ZCARD', KEYS[5]) ~= length then
     is_queued = call('LPOS', KEYS[4], owner, 'MAXLEN', '${MAX_QUEUE_LEN}')
   end
@@ -49,7 +50,7 @@ local function enqueue(timeout)
   call('ZADD', KEYS[5], 'GT', integer(timeout), owner)
 end
 
--- Wakes the head of a free lock, and limits its timeout to one grace. Returns the time that the head has left.
+-- Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has left.
 local function hurry(head)
   local left = math.max(grace - ${FAIR_POLL_INTERVAL}, math.floor(grace / 2))
   call('ZADD', KEYS[5], 'LT', integer(now_ms + left), head)
@@ -65,7 +66,8 @@ local function check()
     return wrong_kind, is_holder
   end
   local process = process_of(owner)
-  -- A needless write would make a server that is out of memory accept the later ones.
+  -- This request shows that the process is alive, so its wake-up record is deleted. EXISTS avoids a needless write,
+  -- after which a server that is out of memory would accept all further writes of this script.
   if process and tail and pcall('EXISTS', key_woken(process)) == 1 then
     call('UNLINK', key_woken(process))
   end
@@ -76,7 +78,8 @@ local function check()
   local left = busy and math.max(0, busy[3]) or 0
   if grace > 0 then
     enqueue(now_ms + left + grace)
-    -- The caller polls for its whole process, and may not know which of those waiters is first.
+    -- The caller polls for all waiters of its process, and may not know which of them is first. So its poll also keeps
+    -- a head of the same process alive.
     if busy and process and head and head ~= owner and process_of(head) == process then
       call('ZADD', KEYS[5], 'GT', integer(now_ms + left + grace), head)
     end

@@ -1,4 +1,6 @@
-//! The embedded steps of the fair mutex.
+//! The embedded steps of the fair mutex. They do on the in-memory store what its Lua scripts do on Redis.
+//!
+//! `queue.rs` explains the queue and its terms: head, timeout, grace and wake-up record.
 
 use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
@@ -10,8 +12,10 @@ use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
 impl Steps for FairMutexSteps {
-    /// Grants the mutex to the head of the queue, or enqueues the caller. A caller that does not wait neither enqueues
-    /// nor overtakes.
+    /// Grants the free mutex if the caller is the head of the queue or the queue is empty. Otherwise enqueues the
+    /// caller.
+    ///
+    /// A caller that will not wait is not enqueued, and cannot overtake the waiters either.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let grace = step.waiting.map(|waiting| span(Some(waiting.grace)).max(1));
@@ -46,14 +50,17 @@ impl Steps for FairMutexSteps {
             if holder == HeldBy::Nobody {
                 busy.time_left = queue.hurry(&head, grace);
             } else if process_of(owner).is_some() && process_of(&head) == process_of(owner) {
-                // The caller polls for its whole process, and may not know which of those waiters is first.
+                // The head belongs to the caller's process. The caller polls for all waiters of that process, and may
+                // not know which of them is first, so its poll keeps the head alive too.
                 queue.extend(&head, left + grace);
             }
         }
         Ok(Acquired::Busy(busy))
     }
 
-    /// Releases this owner's hold, or removes it from the queue. The head is handed the lock, or woken if it is free.
+    /// Releases this owner's hold, or removes the owner from the queue.
+    ///
+    /// If possible, a released lock is handed off to the head. If the lock stays free, the head is woken.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let mut queue = FairQueue::new(store, target);
@@ -83,7 +90,9 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     let (target, head) = (queue.target, queue.at(0)?);
     let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
     let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
-    // Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
+    // A hand-off would starve the callers that use this name as an ordinary or fenced mutex, because they need a free
+    // lock. So there is none if their keys exist or their channel has subscribers. There is none either if the head's
+    // process has a wake-up record, or if another client has added a field that keeps the lock's hash alive.
     let obstacles = [
         target.key(),
         target.peer_token_key(),

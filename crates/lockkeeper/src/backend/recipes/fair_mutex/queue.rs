@@ -1,44 +1,52 @@
-//! The queue of a fair mutex in Redisson's layout: a list of waiters, and a timeout for each.
+//! The queue of a fair mutex, which Lockkeeper's waiters share with Redisson's. This is the Rust model of `shared.lua`.
 //!
-//! Redisson and Lockkeeper both remove a head whose timeout has passed, and examine no other waiter. So only the
-//! timeouts at both ends are maintained, and no step visits the whole queue:
+//! The queue is a list of owner ids, whose first one is the *head*. A sorted set has a *timeout* for each waiter: the
+//! server time at which the waiter counts as dead. A waiter's *grace* is how long it may stay silent before it loses
+//! its position. All times here are milliseconds.
 //!
-//! - One waiter of each process polls, which extends its timeout and that of the last waiter. A new Redisson waiter
-//!   sleeps until the latter, and without a timer if it has passed.
-//! - A step that removes a waiter extends the timeout of the next of ours, until that one polls.
-//! - Once the lock is found free, the head is woken and has one *grace* left.
+//! Both libraries remove a head whose timeout has passed, and examine no other waiter. So Lockkeeper keeps only the
+//! timeouts at both ends of the queue up to date, and no step has to visit all waiters:
 //!
-//! A process that was woken or handed the lock has a *wake-up record* until its next poll or release. Meanwhile it gets
-//! no further hand-off. If it misses the deadline in that record, its waiters are removed as they reach the head. A
-//! dead process thus costs one grace, however many waiters it had. All times are milliseconds.
+//! - In each process, only one waiter polls. Its poll extends its own timeout and that of the last waiter. The latter
+//!   matters because a new Redisson waiter sleeps until that timeout, and sleeps without a timer if it has passed.
+//! - A step that removes a waiter extends the timeout of the next Lockkeeper waiter, so that it lasts until that one
+//!   polls.
+//! - When a step finds the lock free, it wakes the head, which then has at most one grace left to acquire.
+//!
+//! A dead process with many waiters would delay the queue by one grace for each of them. To prevent that, a process
+//! that was woken or handed the lock gets a *wake-up record*, which its next poll or release deletes. While the record
+//! exists, the process gets no further hand-off. If the process misses the deadline in the record, each of its waiters
+//! is removed as soon as it becomes the head. So a dead process costs one grace, however many waiters it had.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
 use crate::engine::{Holder, StepError, Target};
 
-/// The grace of a Redisson waiter. When it leaves the queue, it subtracts this from the other timeouts.
+/// The grace of a Redisson waiter. When such a waiter leaves the queue, it subtracts this from the other timeouts.
 const PEER_GRACE: i64 = 300_000;
 
-/// The grace of a waiter that has reached the front, until it polls with its own.
+/// The grace that a Lockkeeper waiter gets when it reaches the front. Its next poll then states its own grace.
 const FRONT_GRACE: i64 = 5_000;
 
-/// How often a waiting process polls. A head may stall, and a Redisson waiter leaves without a message.
+/// How often a waiting process polls.
+///
+/// Signals are not enough, because the head may stall, and a Redisson waiter leaves the queue without a message.
 pub(super) const FAIR_POLL_INTERVAL: u64 = 1_000;
 
 /// The TTL of a wake-up record.
 pub(super) const WOKEN_TTL: u64 = 10 * 60 * 1000;
 
-/// How many positions at the front are searched for the first of our waiters.
+/// How many positions at the front are searched for the first Lockkeeper waiter.
 const MAX_PEER_SCAN: usize = 64;
 
-/// How many dead waiters one step removes.
+/// The maximum number of dead waiters that one step removes.
 const MAX_WAITERS_PER_STEP: usize = 1_000;
 
-/// Callers beyond this length wait without a position.
+/// The maximum length of the queue. Further callers wait without an entry.
 const MAX_QUEUE_LEN: usize = 10_000;
 
-/// The length limit of the `:ttl` that ends an owner id.
+/// The maximum length of the suffix `:ttl`, with which an owner id asks for a hand-off.
 const MAX_SUFFIX_LEN: usize = 10;
 
 pub(super) const FAIR_LUA: LuaLibrary = library!(
@@ -53,24 +61,31 @@ pub(super) const FAIR_LUA: LuaLibrary = library!(
     MAX_SUFFIX_LEN
 );
 
-/// The process of one of our waiters. Our owner ids have a number of 19 digits, and Redisson's a thread id.
+/// The process id of a Lockkeeper waiter, or `None` for a Redisson waiter.
+///
+/// Both owner ids have the form `uuid:number`. Lockkeeper's number has 19 digits, and Redisson's is a shorter thread
+/// id.
 pub(super) fn process_of(waiter: &str) -> Option<&str> {
     let (process, rest) = waiter.split_once(':')?;
     (rest.bytes().take_while(u8::is_ascii_digit).count() == 19).then_some(process)
 }
 
-/// The TTL of a lock that is handed off to this waiter, if it accepts a hand-off.
+/// The TTL with which the lock is handed off to this waiter, or `None` if the waiter accepts no hand-off.
+///
+/// A waiter accepts one if its owner id has the form `uuid:number:ttl`.
 pub(super) fn handoff_ttl(waiter: &str) -> Option<u64> {
     let ttl = process_of(waiter).and(waiter.splitn(3, ':').nth(2))?;
     let is_valid = is_digits(ttl) && !ttl.starts_with('0') && ttl.len() < MAX_SUFFIX_LEN;
     ttl.parse().ok().filter(|_| is_valid)
 }
 
-/// The queue during one step.
+/// Access to the queue during one step.
 pub(super) struct FairQueue<'a, 'b> {
     pub(super) store: &'a mut Store<'b>,
     pub(super) target: &'a Target,
+    /// The key of the list of waiters.
     waiters: &'a str,
+    /// The key of the sorted set of their timeouts.
     timeouts: String,
     now: i64,
     /// Whether this step has removed a head.
@@ -89,6 +104,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         }
     }
 
+    /// Fails if one of the two keys has a wrong type.
     pub(super) fn check_kinds(&mut self) -> Result<(), StepError> {
         self.store.check_kind(self.waiters, "list")?;
         self.store.check_kind(&self.timeouts, "zset").map(drop)
@@ -121,13 +137,15 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.store.list(self.waiters).map_or(0, |waiters| waiters.len())
     }
 
-    /// The last waiter, its timeout, and whether it is one of ours.
+    /// The last waiter, its timeout, and whether it is a Lockkeeper waiter.
     fn tail(&mut self) -> Option<(String, i64, bool)> {
         let tail = self.store.list(self.waiters)?.back()?.clone();
         Some((tail.clone(), self.timeout(&tail)?, process_of(&tail).is_some()))
     }
 
-    /// Appends a waiter. As in Redisson, its timeout is no earlier than its predecessor's, and the keys have no expiry.
+    /// Appends a waiter. As in Redisson, its timeout is no earlier than that of the waiter before it.
+    ///
+    /// The two keys get no expiry, also as in Redisson. `lock_left` is the time that the current holder has left.
     fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let (_, inherited, is_ours) = self.tail().unwrap_or_default();
         match self.store.list(self.waiters) {
@@ -138,13 +156,15 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.extend(owner, earliest.max(lock_left + grace));
     }
 
-    /// Enqueues a waiter, or extends its timeout and that of the last waiter.
+    /// Appends a waiter that is not in the queue. Otherwise this is a poll, which extends its timeout and the last
+    /// waiter's.
     pub(super) fn enqueue(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let has_timeout = self.timeout(owner).is_some();
         let timeouts = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
         let is_queued = match self.store.list(self.waiters) {
             Some(waiters) if waiters.len() == timeouts => has_timeout,
-            // The two keys differ only if one was evicted or deleted.
+            // The list and the timeouts differ in length only if one of the keys was evicted or deleted. The list then
+            // decides.
             waiters => waiters.is_some_and(|all| all.iter().take(MAX_QUEUE_LEN).any(|waiter| waiter == owner)),
         };
         if is_queued {
@@ -172,7 +192,9 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         }
     }
 
-    /// Removes dead waiters from the front, and returns the head. They are woken, so that a live one enqueues again.
+    /// Removes dead waiters from the front, and returns the head that remains.
+    ///
+    /// Each removed waiter is woken, so that it enqueues again if it is alive after all.
     pub(super) fn prune(&mut self) -> Option<String> {
         for _ in 0..MAX_WAITERS_PER_STEP {
             let head = self.at(0)?;
@@ -181,7 +203,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
             if !is_silent && !self.is_expired(&head) {
                 break;
             }
-            // The timeout of a new head was not maintained, so its subscription decides.
+            // A waiter that has just become the head may look expired only because timeouts in the middle of the queue
+            // are not extended. So it stays if it is still subscribed.
             if self.wake(&head) && self.has_new_head && !is_silent {
                 self.expect_reply(&head, FRONT_GRACE);
                 break;
@@ -191,12 +214,15 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.at(0)
     }
 
-    /// Extends the timeout of the first of our waiters, so that Redisson does not remove it. The head is left out
-    /// unless it is new. A hand-off adds its short TTL. A lease is never added: Redisson would wait that long for a
-    /// dead waiter, even after an early release.
+    /// Extends the timeout of the first Lockkeeper waiter, so that Redisson does not remove it as dead.
     ///
-    /// Redisson waiters that reach the front expired but subscribed get new timeouts too. They derived theirs from
-    /// ours, which do not grow with the position.
+    /// The head is skipped, unless it has become the head in this step. The new timeout allows for the grace of each
+    /// Redisson waiter ahead, and for `handoff_ttl`, the short TTL of a hand-off in this step. It never includes a
+    /// holder's lease. Otherwise Redisson would wait that long for a dead waiter, even after an early release.
+    ///
+    /// Redisson waiters may reach the front with a timeout that has already passed. They computed it from the timeout
+    /// of a Lockkeeper waiter, which does not grow with the position in the queue. If they are still subscribed, they
+    /// get new timeouts too.
     pub(super) fn extend_front(&mut self, handoff_ttl: i64) {
         let (mut span, mut is_stale) = (handoff_ttl + FRONT_GRACE, false);
         for position in 0..MAX_PEER_SCAN {
@@ -213,7 +239,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         }
     }
 
-    /// Wakes the head of a free lock, and limits its timeout to one grace. Returns the time that the head has left.
+    /// Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has
+    /// left.
     pub(super) fn hurry(&mut self, head: &str, grace: i64) -> Option<u64> {
         let latest = self.now + (grace - signed(FAIR_POLL_INTERVAL)).max(grace / 2);
         self.store.add_score(&self.timeouts, head.into(), latest, i64::min);
@@ -222,19 +249,23 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.timeout(head).map(|timeout| self.store.now.until(timeout))
     }
 
-    /// The wake-up record of a waiter's process: a deadline in server time, or empty after a hand-off.
+    /// The key of the wake-up record of a waiter's process, or `None` for a Redisson waiter.
+    ///
+    /// The record holds the server time by which the process must send a request. After a hand-off it is empty.
     pub(super) fn woken_key(&self, waiter: &str) -> Option<String> {
         Some(format!("{}:woken:{}", self.target.queue_key(), process_of(waiter)?))
     }
 
-    /// Requires a request from a waiter's process within `grace`. An earlier deadline is kept.
+    /// Writes the wake-up record of a waiter's process, which must then send a request within `grace`.
+    ///
+    /// An earlier deadline is kept.
     fn expect_reply(&mut self, waiter: &str, grace: i64) {
         if let Some(key) = self.woken_key(waiter).filter(|key| self.store.number(key).is_none()) {
             self.store.put_text(&key, &(self.now + grace).to_string(), WOKEN_TTL);
         }
     }
 
-    /// Records that the caller's process is alive.
+    /// Deletes the wake-up record of the caller's process, whose request shows that it is alive.
     pub(super) fn record_reply(&mut self, owner: &str) {
         if let Some(key) = self.woken_key(owner) {
             self.store.remove(&key);

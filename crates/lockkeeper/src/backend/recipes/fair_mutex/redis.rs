@@ -1,4 +1,4 @@
-//! The script calls of the fair mutex.
+//! Builds the script calls of the fair mutex. To renew and to force a release, it uses the ordinary mutex's scripts.
 
 use super::FairMutexSteps;
 use super::queue::FAIR_LUA;

@@ -1,9 +1,9 @@
 --!df flags=allow-undeclared-keys
--- fair_mutex/release: releases this owner's hold, or removes it from the queue. The lock is handed off to the head of
--- the queue without being free in between, or else the head is woken.
+-- fair_mutex/release: releases this owner's hold, or removes the owner from the queue. If possible, the lock is handed
+-- off to the head of the queue without being free in between. Otherwise the head is woken. queue.rs explains the terms.
 --
--- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
--- KEYS[2]  the clock key: a sorted set of the last tokens
+-- KEYS[1]  the lock: a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record with the hold's tokens
+-- KEYS[2]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
 -- KEYS[3]  Redisson's token, which exists if a fenced mutex uses the name
 -- KEYS[4]  the fair queue: a list of owner ids, head first
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
@@ -13,7 +13,7 @@
 --
 -- ARGV[1]  owner id
 --
--- Reply    {0, server time, receivers}  released; 0 receivers after a hand-off
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal, 0 after a hand-off
 --          {1, server time}             not held by this owner, which no longer waits
 --          {3, server time, kind}       a key holds another kind of object
 --
@@ -25,7 +25,7 @@ local process = process_of(owner)
 if process then
   pcall('UNLINK', key_woken(process))
 end
--- `unpack` finds no elements in an error.
+-- If LRANGE fails, `unpack` finds no elements in its error, and there is no head.
 local head, second = unpack(pcall('LRANGE', KEYS[4], '0', '1'))
 if was_held and not head then
   return {0, now, publish(KEYS[6], '0')}
@@ -34,11 +34,13 @@ end
 -- Grants the lock to the head and notifies it. Returns nothing if the head must acquire the lock by itself.
 local function hand_off()
   local head_process, ttl = process_of(head), handoff_ttl(head)
-  -- Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
+  -- A hand-off would starve the callers that use this name as an ordinary or fenced mutex, because they need a free
+  -- lock. So there is none if their keys exist. The lock itself still exists only if another client has added a field.
   if not ttl or pcall('EXISTS', KEYS[1], KEYS[3], KEYS[7], KEYS[8]) ~= 0 then
     return
   end
   local key_channel = KEYS[6] .. ':' .. head
+  -- The head must be subscribed, and no waiter of an ordinary mutex may listen on the lock's own channel.
   local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS[6], key_channel)
   if subscribers[2] ~= 0 or subscribers[4] == 0 then
     return
@@ -47,6 +49,7 @@ local function hand_off()
   if failure then
     return
   end
+  -- Another process gets no hand-off while it has a wake-up record.
   if head_process ~= process and not pcall('SET', key_woken(head_process), '', 'NX', 'PX', '${WOKEN_TTL}') then
     return
   end

@@ -1,12 +1,16 @@
--- The queue of a fair mutex, with the keys of its scripts. queue.rs explains the rules. All times are milliseconds.
+-- Functions for the queue of a fair mutex. queue.rs explains the rules and the terms. All times are milliseconds.
+--
+-- In both scripts, KEYS[4] is the list of waiters and KEYS[5] has their timeouts. KEYS[6] is the prefix of the waiters'
+-- channels, and KEYS[7] the prefix of the wake-up records.
 
--- Returns the position after the 19 digits in one of our owner ids. Returns nothing for a Redisson waiter.
+-- Returns the position after the 19-digit number in the owner id of a Lockkeeper waiter. The result is false or nil for
+-- a Redisson waiter, so this also tells the two apart.
 local function after_number(waiter)
   local colon = #waiter <= 256 and string.find(waiter, ':', 1, true)
   return colon and string.match(waiter, '^%d*()', colon + 1) == colon + 20 and colon + 20
 end
 
--- Returns the process of one of our waiters.
+-- Returns the process id of a Lockkeeper waiter.
 local function process_of(waiter)
   local after = after_number(waiter)
   return after and string.sub(waiter, 1, after - 21)
@@ -33,8 +37,9 @@ local function is_expired(waiter)
   return (tonumber(call('ZSCORE', KEYS[5], waiter)) or math.huge) <= now_ms
 end
 
--- Extends the timeout of the first of our waiters, so that Redisson does not remove it. `waiter` is the head, which is
--- left out unless it `is_new`. `ttl` is that of a hand-off in this step, if any.
+-- Extends the timeout of the first Lockkeeper waiter, so that Redisson does not remove it as dead. `waiter` is the
+-- head, which is skipped unless it has just become the head (`is_new`). `ttl` is the TTL of a hand-off in this step, if
+-- any.
 local function extend_front(waiter, is_new, ttl)
   local timeout, is_stale = now_ms + (ttl or 0) + ${FRONT_GRACE}, false
   for position = 1, ${MAX_PEER_SCAN} do
@@ -54,12 +59,13 @@ local function extend_front(waiter, is_new, ttl)
   end
 end
 
--- Returns the time by which a process must send a request, if there is one.
+-- Returns the deadline in a process's wake-up record, by which it must send a request. Returns nil if there is none.
 local function reply_deadline(process)
   return process and tonumber(pcall('GETRANGE', key_woken(process), '0', '31'))
 end
 
--- Requires a request from a waiter's process within `grace`. An earlier deadline is kept.
+-- Writes the wake-up record of a waiter's process, which must then send a request within `grace`. An earlier deadline
+-- is kept.
 local function expect_reply(waiter, grace)
   local process = process_of(waiter)
   if process and not reply_deadline(process) then
@@ -67,7 +73,7 @@ local function expect_reply(waiter, grace)
   end
 end
 
--- Returns the reply for a queue key of a wrong type.
+-- Returns an error reply if the list of waiters or their timeouts have a wrong type.
 local function check_queue()
   for i, wanted in ipairs({'list', 'zset'}) do
     local kind = call('TYPE', KEYS[3 + i]).ok
@@ -77,8 +83,8 @@ local function check_queue()
   end
 end
 
--- Removes dead waiters from the front. `is_new` says that this step has removed the former head. Returns the head, and
--- whether it is new.
+-- Removes dead waiters from the front. `is_new` says that this step has already removed the former head. Returns the
+-- head that remains, and whether it has become the head in this step.
 local function prune_queue(is_new)
   local head = call('LINDEX', KEYS[4], '0')
   for _ = 1, ${MAX_WAITERS_PER_STEP} do
@@ -86,6 +92,7 @@ local function prune_queue(is_new)
     if not (is_silent or head and is_expired(head)) then
       break
     end
+    -- A new head may look expired only because timeouts in the middle are not extended. It stays if it is subscribed.
     if wake(head) and is_new and not is_silent then
       expect_reply(head, ${FRONT_GRACE})
       break

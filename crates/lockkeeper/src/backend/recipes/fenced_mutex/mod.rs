@@ -1,8 +1,10 @@
-//! The mutex whose token is stored in Redisson's token key, which never expires. Only its acquire script is its own.
+//! The fenced mutex, which stores its fencing token in Redisson's token key. That key never expires.
 //!
-//! It shares its embedded steps with the [`mutex`](super::mutex).
+//! Otherwise it is stored like the ordinary [`mutex`](super::mutex), and shares its embedded steps and most of its
+//! scripts. Only the acquire script is its own.
 
 #[cfg(feature = "redis")]
 mod redis;
 
+/// Implements the script calls of the fenced mutex.
 pub(super) struct FencedMutexSteps;

@@ -1,4 +1,4 @@
-//! The script calls of the fenced mutex.
+//! Builds the script calls of the fenced mutex. It has its own acquire script, and uses the mutex's other scripts.
 
 use super::FencedMutexSteps;
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};

@@ -1,4 +1,4 @@
-//! The embedded steps of a job's mark.
+//! The embedded steps that read, raise and clear the mark of a job. They do the same as the Lua scripts in this folder.
 
 use super::JobSteps;
 use crate::backend::recipes::steps::Steps;

@@ -1,9 +1,13 @@
-//! The mark of a job: a string with a Unix time in milliseconds, which never falls until it expires.
+//! The mark of a scheduled job, which records the latest period whose run has succeeded.
 //!
-//! The job's lock is an ordinary [`mutex`](super::mutex) of the same name. These steps do not touch it.
+//! The mark is a string with the start of that period, as a Unix time in milliseconds. A write never lowers it. The
+//! steps here read, raise and clear the mark, and `service/job.rs` decides from it whether the job must run.
+//!
+//! The job's lock is an ordinary [`mutex`](super::mutex) of the same name, which these steps do not touch.
 
 mod embedded;
 #[cfg(feature = "redis")]
 mod redis;
 
+/// Implements the embedded steps and the script calls of a job's mark.
 pub(super) struct JobSteps;

@@ -3,7 +3,7 @@
 -- KEYS[1]  the mark: the start of the latest recorded period, in Unix milliseconds
 --
 -- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[2]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 -- ARGV[3]  the new mark
 -- ARGV[4]  its TTL in milliseconds
 --
@@ -19,7 +19,8 @@ local mark, failure = read_mark()
 if failure then
   return failure
 end
--- A retry writes an equal mark again, because WAIT confirms only the writes of its own connection.
+-- An equal mark is written again. The client may send WAIT after this script, which confirms only the writes of its own
+-- connection. So a retry on another connection must write too.
 if mark <= ARGV[3] + 0 then
   call('SET', KEYS[1], ARGV[3], 'PX', ARGV[4])
 end

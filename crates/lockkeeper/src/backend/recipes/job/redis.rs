@@ -1,4 +1,4 @@
-//! The script calls of a job's mark.
+//! Builds the script calls that read, raise and clear the mark of a job. A forced release is the step that clears it.
 
 use super::JobSteps;
 use crate::backend::recipes::calls::{Calls, Window};

@@ -1,6 +1,6 @@
--- Functions for the mark of a job, which is KEYS[1].
+-- The function that all scripts of a job share. KEYS[1] is the job's mark: the start of its latest recorded period.
 
--- Returns the mark, or ${NO_MARK} if there is none. If the key has other data, the second result is the reply.
+-- Returns the mark, or ${NO_MARK} if there is none. If the key has other data, returns nil and the error reply.
 local function read_mark()
   local text = get_string(KEYS[1])
   if not text then

@@ -4,11 +4,11 @@
 -- KEYS[2]  the leased permits, which exist only if the name belongs to a semaphore that leases them
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the signal channel
--- KEYS[5]  the stored result for this idempotency key
+-- KEYS[5]  the result of this operation, stored under its idempotency key so that a retry finds it
 -- KEYS[6]  the end record: how and when the latch last ended
 --
 -- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[2]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 --
 -- Reply    {0, server time, result}  the remaining count; a retry gets the same reply and changes nothing
 --          {2, server time}          the use-by has passed or is too far ahead

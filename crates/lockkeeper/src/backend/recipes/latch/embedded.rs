@@ -1,4 +1,4 @@
-//! The embedded steps of the latch.
+//! The embedded steps of the latch. They do on the in-memory store what its Lua scripts do on Redis.
 
 use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
@@ -36,6 +36,8 @@ impl Steps for LatchSteps {
             Action::Count => count,
             Action::AwaitLatch { since } => {
                 let end = last_end(store, target);
+                // `since` is when the waiter last saw the latch closed. If the latch has ended after that, the waiter
+                // learns how, even if the latch has been set again.
                 let count = match end {
                     Some((how, at)) if since > 0 && at > since => how,
                     _ if count > 0 || since == 0 => count,
@@ -45,7 +47,8 @@ impl Steps for LatchSteps {
                 return Ok(Outcome::Latch {
                     count,
                     time_left,
-                    // An end that is dated ahead has already happened, so the waiter must not take it for the next.
+                    // `end_latch` may date an end slightly in the future. The waiter then gets that date as its next
+                    // `since`, or it would take this past end for a new one.
                     version: end.map(|(_, at)| at).filter(|at| *at > store.now.server_time),
                 });
             }
@@ -54,7 +57,7 @@ impl Steps for LatchSteps {
     }
 }
 
-/// How and when one of our steps last ended the latch. It may have been set again meanwhile.
+/// Reads the end record: how and when a Lockkeeper step last ended the latch. The latch may have been set again since.
 fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(i64, u64)> {
     let (how, at) = store.text(&target.latch_record_key())?.split_once(' ')?;
     let how = match how {
@@ -65,10 +68,11 @@ fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(i64, u64)> {
     Some((how, at.parse().ok()?))
 }
 
-/// Deletes the latch, records how it ended, and publishes a message.
+/// Deletes the latch, writes the end record, and publishes a message.
 ///
-/// Unlike the time of Redis, virtual time may not advance between steps. So the end is dated one microsecond after the
-/// present and after the previous end, which is later than the version of every waiter.
+/// A waiter recognises an end by a date that is later than its own last request. On Redis, time advances between two
+/// steps, but virtual time may stand still. So the end is dated one microsecond after the current time, or after the
+/// previous end if that is later.
 fn end_latch(store: &mut Store<'_>, target: &Target, how: &str, message: i64) {
     let previous = last_end(store, target).map_or(0, |(_, at)| at);
     store.remove(target.key());

@@ -1,6 +1,10 @@
-//! Redisson's count-down latch: a counter that exists only while it is positive.
+//! The count-down latch, stored as in Redisson: a counter that exists only while it is positive.
 //!
-//! Our *end record* beside it says how and when the latch last ended, for a waiter that missed the message.
+//! The latch is *closed* while the counter exists, and *opens* when it is counted down to zero.
+//!
+//! A waiter may miss the message that the latch has opened. It then cannot tell from the counter whether the latch was
+//! opened or removed, or has even been set again. So Lockkeeper adds the *end record*, a key that says how and when the
+//! latch last ended.
 
 mod embedded;
 #[cfg(feature = "redis")]
@@ -12,8 +16,11 @@ use crate::engine::{IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
 /// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.
 const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL;
 
-/// Redisson's waiters trust this message, so only the step that reaches zero may publish it.
+/// The message that the latch has opened.
+///
+/// Redisson's waiters return on it without reading the counter, so only the step that reaches zero may publish it.
 const OPEN_MESSAGE: i64 = 0;
+/// The message that the latch was set or removed.
 const CLOSED_MESSAGE: i64 = 1;
 
 const LATCH_LUA: LuaLibrary = library!(
@@ -26,4 +33,5 @@ const LATCH_LUA: LuaLibrary = library!(
     CLOSED_MESSAGE
 );
 
+/// Implements the latch's embedded steps and its script calls.
 pub(super) struct LatchSteps;

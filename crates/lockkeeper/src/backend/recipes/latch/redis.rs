@@ -1,4 +1,4 @@
-//! The script calls of the latch.
+//! Builds the script calls of the latch. Each Lua file's header describes its keys and arguments.
 
 use super::{LATCH_LUA, LatchSteps};
 use crate::backend::recipes::calls::{Calls, Window, counter_call};

@@ -1,4 +1,4 @@
--- Functions for the latch, with the keys of latch/count_down.
+-- Functions for the latch's scripts. They use the keys in the order that the header of latch/count_down lists.
 
 -- Returns the count, or 0 if there is no latch. If the keys hold something else, the second result is its kind.
 local function read_count()
@@ -6,7 +6,7 @@ local function read_count()
   return count or 0, other or count and count < 1 and 'string'
 end
 
--- Runs `apply` once per idempotency key, with the count.
+-- Calls `apply` with the current count, but only once for each idempotency key. Returns the script's reply.
 local function change_count(apply)
   return idempotent(KEYS[5], function()
     local count, other = read_count()

@@ -1,4 +1,6 @@
-//! The embedded steps of a mutex in both layouts, and of the fenced mutex.
+//! The embedded steps of the mutex in both layouts, and of the fenced mutex.
+//!
+//! They do on the in-memory store what the Lua scripts of these objects do on Redis.
 
 use super::key::{busy, end_hold, signal, write_hold};
 use super::{MutexSteps, hand_off};
@@ -19,24 +21,25 @@ impl Steps for MutexSteps {
         let target = &*step.target;
         let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
         let holder = held_by(store, target, step.owner.as_str())?;
-        let refusal = match holder {
+        let busy_reply = match holder {
             HeldBy::Other => {
-                let refusal = busy(store, target)?;
-                // Only behind a holder, or a lone process would keep yielding to itself.
+                let busy_reply = busy(store, target)?;
+                // A poll is recorded only if another owner holds the lock. Otherwise a single process would keep
+                // yielding to itself.
                 yielding::record_poll(store, step);
-                check_priority(store, step, Some(refusal))
+                check_priority(store, step, Some(busy_reply))
             }
             HeldBy::Nobody => {
-                let refusal = yielding::refusal(store, step).map(|left| Busy::until(Some(left)));
-                check_priority(store, step, refusal)
+                let busy_reply = yielding::blocks_for(store, step).map(|left| Busy::until(Some(left)));
+                check_priority(store, step, busy_reply)
             }
             HeldBy::Caller => None,
         };
-        if let Some(refusal) = refusal {
+        if let Some(busy_reply) = busy_reply {
             if let Some(entry) = entry {
                 hand_off::enqueue(store, target, entry);
             }
-            return Ok(Acquired::Busy(refusal));
+            return Ok(Acquired::Busy(busy_reply));
         }
         let record = token::grant(store, step, holder == HeldBy::Caller)?;
         write_hold(store, target, &step.owner, step.lease, record);
@@ -73,6 +76,7 @@ impl Steps for MutexSteps {
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
         let is_held = held_by(store, target, "")? != HeldBy::Nobody;
         if is_held {
+            // This fails if the key is application data or a counter, which must stay.
             busy(store, target)?;
             store.remove(target.key());
             token::remove_record(store, target, "");
@@ -81,6 +85,7 @@ impl Steps for MutexSteps {
         Ok(is_held)
     }
 
+    /// Adopts the token that a quorum has chosen for a hold. A mutex has no other operation.
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let Action::RaiseToken { token, granted_at } = step.action else {
             return Err(StepError::not_offered(&step.target));

@@ -1,10 +1,10 @@
 -- mutex/force_release: releases the mutex regardless of its owner, and wakes waiters (Redisson's layout).
 --
--- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
+-- KEYS[1]  the lock: a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record with the hold's tokens
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the fair queue: a list of owner ids, head first
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             the lock was free
 --          {3, server time, kind}       a key holds another kind of object
 --

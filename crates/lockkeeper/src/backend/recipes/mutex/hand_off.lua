@@ -1,4 +1,7 @@
--- The remote hand-off, which hand_off.rs explains. These functions use the keys of mutex/release.
+-- The remote hand-off: a release grants the lock directly to the first process in the queue. hand_off.rs explains it.
+--
+-- These functions use the keys of mutex/release: KEYS[1] is the lock, KEYS[3] the queue, KEYS[4] the clock key, KEYS[5]
+-- Redisson's token and KEYS[6] the yield record.
 
 -- Returns the channel of an owner's process.
 local function process_channel(owner)
@@ -14,7 +17,7 @@ local function notify_head(after)
   end
 end
 
--- Grants the lock to a queue entry, and notifies its process. Returns false if there is no token.
+-- Grants the lock to a queue entry, and notifies its process. Returns false if no fencing token is available.
 local function serve(entry, ttl, size, owner, key_process)
   local failure, block = next_block(KEYS[1], KEYS[4], KEYS[5], size + 0)
   if failure then
@@ -22,16 +25,18 @@ local function serve(entry, ttl, size, owner, key_process)
   end
   pcall('ZREM', KEYS[3], entry)
   grant_remotely(block, owner, ttl, key_process)
-  -- The new holder may never react, so the next waiter retries at the expiry. Its regular poll covers a longer TTL.
+  -- The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to retry
+  -- at that time. With a longer TTL, the waiter's regular poll is soon enough.
   if tonumber(ttl) < ${QUEUE_POLL_INTERVAL} then
     notify_head(ttl)
   end
   return true
 end
 
--- Hands the released lock off to the queue. Returns nothing if that succeeded, or else the message to publish.
+-- Hands the released lock off to the queue. Returns nothing if that succeeded. Otherwise the lock stays free, and the
+-- result is the message to publish on its channel.
 local function hand_off()
-  -- The key still exists only if another client added a field.
+  -- After a release, the hash still exists only if another client has added a field. The lock is then not free.
   if call('EXISTS', KEYS[1]) == 1 then
     return '0'
   end
@@ -41,8 +46,8 @@ local function hand_off()
       break
     end
     local ttl, size, owner = string.match(entry, '^(%d+) (%d+) (.+)$')
-    -- Count subscribers before publishing. Replicas forward messages, so a process that is still connected to a
-    -- former master would receive a grant too.
+    -- Ask for the subscribers instead of relying on the result of a publish. Replicas forward messages, so a process
+    -- that is still connected to a former master would receive the grant without being counted.
     local key_process = owner and process_channel(owner)
     local subscribers = owner and pcall('PUBSUB', 'NUMSUB', key_process)
     if subscribers and subscribers.err then

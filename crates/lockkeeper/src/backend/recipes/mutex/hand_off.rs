@@ -1,8 +1,10 @@
-//! The remote hand-off of a mutex in Redisson's layout.
+//! The remote hand-off of a mutex in Redisson's layout. This is the Rust model of `hand_off.lua`.
 //!
-//! Each waiting process has one entry in a queue beside the lock. A release grants the lock to the first entry in the
-//! same step and notifies only that process. The entry of a disconnected process is dropped.
-//! Now and then the queue [yields](yielding) instead.
+//! Each waiting process has one entry in a queue, which is a sorted set beside the lock. A release grants the lock to
+//! the first entry in the same step, and notifies only that process, on a channel of its own. If the process is not
+//! subscribed to that channel, it counts as disconnected, and its entry is dropped.
+//!
+//! Now and then a release [yields](yielding) instead, which leaves the lock free for clients outside the queue.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::backend::recipes::turns::yielding::{self, QUEUE_TTL};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
 
-/// How many entries one release examines.
+/// The maximum number of entries that one release examines. If all are disconnected, it wakes all waiters instead.
 const MAX_ENTRIES_PER_RELEASE: usize = 16;
 
 pub(super) const HANDOFF_LUA: LuaLibrary = library!(
@@ -25,12 +27,15 @@ pub(super) const HANDOFF_LUA: LuaLibrary = library!(
     OUTSIDE_TURN
 );
 
-/// Adds an entry to the queue. An existing entry keeps its time, unless the server's clock stepped back before it.
+/// Adds an entry to the queue, with the current time as its score.
+///
+/// An existing entry keeps its score, and so its position. Only if the server's clock has stepped back to before that
+/// score does the entry get the current time.
 pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
     if store.check_kind(target.queue_key(), "zset").is_ok() {
         store.add_score(target.queue_key(), entry, signed(store.now.server_time), i64::min);
         store.extend(target.queue_key(), QUEUE_TTL);
-        // A round of the queue may take longer than the yield record's TTL.
+        // Serving all entries may take longer than the yield record's TTL, so that record is renewed too.
         store.extend(target.yield_key(), QUEUE_TTL);
     }
 }
@@ -48,9 +53,11 @@ fn is_reachable(store: &Store<'_>, target: &Target, owner: &Owner) -> bool {
     store.subscribers(&target.process_channel(owner.process())) > 0
 }
 
-/// Hands a released lock off to the queue. Returns `None` if that succeeded, or else the message to publish.
+/// Hands a released lock off to the queue, and returns `None` if that succeeded.
+///
+/// Otherwise the lock stays free, and the result is the message to publish on its channel.
 pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message> {
-    // The key still exists only if another client added a field.
+    // After a release, the hash still exists only if another client has added a field. The lock is then not free.
     if store.get(target.key()).is_some() {
         return Some(Message::Number(0));
     }
@@ -73,7 +80,8 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         store.remove_score(target.queue_key(), &stored);
         let message = grant_remotely(store, target, &owner, entry.life, block);
         notify(store, target, &owner, message);
-        // The new holder may never react, so the next waiter retries at the expiry. Its regular poll covers a long TTL.
+        // The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to
+        // retry at that time. With a longer TTL, the waiter's regular poll is soon enough.
         if entry.life < QUEUE_POLL_INTERVAL {
             notify_head(store, target, entry.life);
         }
@@ -83,7 +91,7 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
     Some(Message::Number(0))
 }
 
-/// Grants a free lock to a waiter for `ttl` milliseconds, and returns the message for it.
+/// Grants a free lock to a waiter for `ttl` milliseconds. Returns the message that tells the waiter of its grant.
 pub(crate) fn grant_remotely(
     store: &mut Store<'_>,
     target: &Target,
@@ -98,7 +106,9 @@ pub(crate) fn grant_remotely(
     Notice::Granted(owner.clone(), grant)
 }
 
-/// Lets the queue advance if the lock is free. A waiter that left may have been the only one that was notified.
+/// Tells the head of the queue to retry if the lock is free. This is called when a waiter leaves the queue.
+///
+/// That waiter may have been the only one that was told of the free lock, and the others would then keep sleeping.
 pub(super) fn advance(store: &mut Store<'_>, target: &Target) {
     if store.get(target.key()).is_none() {
         let left = yielding::time_left(store, target);

@@ -1,4 +1,7 @@
-//! Reads and writes the hold of a mutex, in both layouts.
+//! Reads and writes the main key of a mutex, and signals its release.
+//!
+//! The embedded steps of all kinds of mutexes share these functions, in both layouts. `shared.lua` has their
+//! counterparts for the scripts of Redisson's layout.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::Message;
@@ -9,14 +12,15 @@ use crate::backend::recipes::stored::{GrantRecord, grant_field, is_data, is_numb
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Layout, StepError, Target};
 
-/// How many fair waiters a release tries to wake before it gives up.
+/// The maximum number of a fair mutex's waiters that a release tries to wake, in search of one that is subscribed.
 const MAX_FAIR_WAKE_UPS: usize = 64;
 
 pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UPS);
 
-/// The refusal for a mutex that another owner holds.
+/// Returns the busy reply for a mutex that another owner holds.
 ///
-/// Fails if the key is application data or a counter, which must be neither waited for nor released by force.
+/// Fails if the key is application data or the counter of a semaphore or latch. A caller would wait for such a key
+/// forever, and a forced release would destroy it.
 pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepError> {
     let left = store.ttl(target.key());
     let other = match store.get(target.key()).map(|entry| &entry.value) {
@@ -42,7 +46,7 @@ pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, 
     store.put(target.key(), value, Some(lease));
 }
 
-/// Ends this owner's hold, and returns whether it had one. A hash stays if another client added a field.
+/// Ends this owner's hold, and returns whether it had one. The hash stays if another client has added a field to it.
 pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<bool, StepError> {
     let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
     if is_holder {
@@ -54,7 +58,10 @@ pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) ->
     Ok(is_holder)
 }
 
-/// Announces a free lock on its channel and to the first subscribed fair waiter. Returns the number of receivers.
+/// Signals that the lock is free, and returns the number of receivers.
+///
+/// The message goes to the lock's channel. A fair mutex may use the same name, and its waiters listen on channels of
+/// their own. So the first of them that is subscribed is woken too.
 pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -> u64 {
     let receivers = store.publish(target.channel(), message);
     if target.spec.layout == Layout::Plain {

@@ -1,4 +1,13 @@
-//! The mutex in Redisson's layout: a hash of the owner id and its grant record.
+//! The mutex in Redisson's layout.
+//!
+//! The lock is a hash under its name, whose TTL is the lease. One field is the holder's owner id, with the value 1 as
+//! in Redisson. A second field is the *grant record*, which has the fencing tokens of the hold.
+//!
+//! - `redis` builds the calls of the Lua scripts in this folder, and `embedded` has the same steps in Rust.
+//! - `key` reads and writes the hold, and `hand_off` manages the queue of waiting processes.
+//! - `native` models the release that needs no script.
+//!
+//! The plain, the fenced and the fair mutex reuse much of this code.
 
 mod embedded;
 mod hand_off;
@@ -13,4 +22,5 @@ pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, signal};
 #[cfg(feature = "redis")]
 pub(crate) use self::redis::{FORCE_RELEASE, RELEASE, native_release, raise_call, serve_waiters_call};
 
+/// Implements the mutex's embedded steps and its script calls.
 pub(super) struct MutexSteps;

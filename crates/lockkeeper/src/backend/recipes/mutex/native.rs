@@ -1,4 +1,8 @@
-//! The model of the native release, for the differential test and the simulation.
+//! The Rust model of the *native release*, which releases an uncontended mutex without a script.
+//!
+//! On Redis, that release is a pipeline of `HDEL`, `PUBLISH` and `EXISTS`. If `EXISTS` finds a sign of waiters, a
+//! script serves them in a second request (see `backend/redis/uncontended.rs`). The embedded engine does not need this
+//! shortcut. Only the differential test and the simulation use this model, to behave as the Redis engine does.
 
 use super::hand_off::hand_off;
 use super::key::{end_hold, signal};
@@ -8,16 +12,17 @@ use crate::engine::{Layout, Release, Target};
 /// The replies to a native release that has ended a hold.
 pub(crate) struct NativeReplies {
     pub(crate) receivers: u64,
-    /// Whether the client goes on with [`serve_waiters`].
+    /// Whether `EXISTS` has found a sign of waiters, so that the client continues with [`serve_waiters`].
     pub(crate) shows_waiters: bool,
 }
 
-/// Whether Redis gets this release as native commands, if its name is not known to be contended.
+/// Whether the Redis engine would send this release natively, provided that it does not know the name as contended.
 pub(crate) fn is_native(step: &Release) -> bool {
     step.may_skip_general_script() && step.target.spec.layout == Layout::Redisson
 }
 
-/// Runs the commands of a native release. Returns `None` if the general release must follow.
+/// Runs the commands of a native release. Returns `None` if they ended no hold, so that the general release must
+/// follow.
 pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeReplies> {
     let target = &*step.target;
     let was_held = end_hold(store, target, &step.owner) == Ok(true);
@@ -34,7 +39,9 @@ pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeRep
     })
 }
 
-/// Serves the waiters of a lock that is still free, and returns the number of receivers.
+/// Hands the released lock off or wakes its waiters, and returns the number of receivers.
+///
+/// Returns `None` if another owner has acquired the lock since the native release.
 pub(crate) fn serve_waiters(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let is_free = store.get(target.key()).is_none();
     is_free.then(|| hand_off(store, target).map_or(0, |message| signal(store, target, message)))

@@ -1,4 +1,6 @@
-//! The script calls of the mutex in Redisson's layout.
+//! Builds the script calls of the mutex in Redisson's layout, and the commands of its release without a script.
+//!
+//! The header of each Lua file in this folder describes the keys and arguments.
 
 use redis::{Cmd, Pipeline};
 
@@ -56,6 +58,7 @@ impl Calls for MutexSteps {
     }
 }
 
+/// Builds the call of `release.lua`. `has_ended` says that a [`native_release`] has already ended the hold.
 fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
     let target = &*step.target;
     let keys = [
@@ -71,14 +74,16 @@ fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
     RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default(), &has_ended])
 }
 
-/// The commands that end a hold, wake the subscribers, and count the keys that show waiters.
+/// Builds the pipeline that releases an uncontended mutex without a script.
+///
+/// `HDEL` ends the hold, and `PUBLISH` wakes the subscribers. `EXISTS` counts the keys that would be a sign of waiters.
 pub(crate) fn native_release(step: &Release, sharded: bool) -> Pipeline {
     let (target, owner) = (&*step.target, step.owner.as_str());
     let publish = if sharded { "SPUBLISH" } else { "PUBLISH" };
     let mut commands = Pipeline::with_capacity(3);
     commands.add_command(command_of(&["HDEL", target.key(), owner, &grant_field(owner)]));
     commands.add_command(command_of(&[publish, target.channel(), "0"]));
-    // The lock is among these keys, because a proxy routes by the first one.
+    // The lock's own key comes first, because a proxy routes a command by its first key.
     commands.add_command(command_of(&[
         "EXISTS",
         target.key(),
@@ -89,19 +94,21 @@ pub(crate) fn native_release(step: &Release, sharded: bool) -> Pipeline {
     commands
 }
 
-/// Builds a command without growing its buffers.
+/// Builds a command whose buffers are allocated once, with the right size.
 fn command_of(words: &[&str]) -> Cmd {
     let mut command = Cmd::with_capacity(words.len(), words.iter().map(|word| word.len()).sum());
     command.arg(words);
     command
 }
 
-/// Serves the waiters of a lock that a [`native_release`] has freed, unless another owner has acquired it since.
+/// Builds the call that serves the waiters after a [`native_release`].
+///
+/// The script does nothing if another owner has acquired the lock in between.
 pub(crate) fn serve_waiters_call(step: &Release) -> ScriptCall {
     release_call(step, true)
 }
 
-/// Calls the script of either layout that adopts the token of a quorum.
+/// Builds the call of a `raise_token` script, by which a node adopts the token of a quorum. Both layouts use this.
 pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<ScriptCall, StepError> {
     let (target, owner) = (&step.target, &step.idempotency_key);
     let Action::RaiseToken { token, granted_at } = step.action else {

@@ -1,19 +1,19 @@
--- mutex/release: releases this owner's hold, and removes its queue entry (Redisson's layout). The lock is handed off to
--- the head of the queue without being free in between, or else all waiters are woken.
+-- mutex/release: releases this owner's hold, and removes its queue entry (Redisson's layout). If possible, the lock is
+-- handed off to the first entry of the queue without being free in between. Otherwise all waiters are woken.
 --
--- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
+-- KEYS[1]  the lock: a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record with the hold's tokens
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the queue; also the prefix of the process channels
--- KEYS[4]  the clock key: a sorted set of the last tokens
--- KEYS[5]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
--- KEYS[6]  the yield record
+-- KEYS[4]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
+-- KEYS[5]  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
+-- KEYS[6]  the yield record: says for which waiters a free object is kept (turns/record.rs)
 -- KEYS[7]  the fair queue: a list of owner ids, head first
 --
 -- ARGV[1]  owner id
--- ARGV[2]  the owner's queue entry, "ttl tokens owner", or empty
--- ARGV[3]  1 if HDEL has just ended the hold, so that only its waiters are left to serve, else 0
+-- ARGV[2]  the owner's queue entry, "<ttl> <tokens> <owner id>", or empty
+-- ARGV[3]  1 if the client has already ended the hold with HDEL, so that the script only serves the waiters; else 0
 --
--- Reply    {0, server time, receivers}  released; 0 receivers after a hand-off
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal, 0 after a hand-off
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
@@ -40,7 +40,7 @@ if kind ~= 'none' and kind ~= 'hash' then
   return {3, now, kind}
 end
 if kind == 'none' and has_entry then
-  -- This waiter may have been the only one that was notified of the free lock.
+  -- The waiter that leaves may have been the only one that was told of the free lock, so the next one must retry.
   notify_head(yield_left(KEYS[6]) or 0)
 end
 return {1, now}

@@ -1,4 +1,6 @@
--- Functions for all mutexes in Redisson's layout.
+-- Functions for all mutexes in Redisson's layout: the ordinary, the fenced and the fair mutex.
+--
+-- Such a lock is a hash with two fields: the owner id, and the grant record with the fencing tokens of the hold.
 
 -- Writes a hold with its grant record.
 local function write_hold(key, owner, record, ttl)
@@ -6,8 +8,8 @@ local function write_hold(key, owner, record, ttl)
   call('PEXPIRE', key, ttl)
 end
 
--- Ends a hold, and returns whether it existed. Otherwise the second result may be the server's error. One command
--- checks the type and the owner and releases the lock, because Redis deletes an empty hash.
+-- Ends the owner's hold, and returns whether it existed. If not, the second result may be the server's error. One HDEL
+-- is enough: it fails on another type, removes only this owner's fields, and Redis deletes the empty hash.
 local function end_hold(key, owner)
   local removed = pcall('HDEL', key, owner, owner .. '${GRANT_SUFFIX}')
   return removed == 2 or removed == 1, removed
@@ -26,7 +28,7 @@ local function is_data(key)
   return other and other ~= owner .. '${GRANT_SUFFIX}' or not string.find(call('HGET', key, owner), '^[1-9]%d*$')
 end
 
--- Grants the released lock KEYS[1] to a waiter for `ttl` milliseconds, and sends it the message.
+-- Grants the released lock KEYS[1] to a waiter for `ttl` milliseconds, and tells the waiter so on `key_channel`.
 local function grant_remotely(block, owner, ttl, key_channel)
   local record = take_block(block)
   write_hold(KEYS[1], owner, record, ttl)
@@ -34,7 +36,8 @@ local function grant_remotely(block, owner, ttl, key_channel)
   publish(key_channel, 'granted ' .. tokens .. integer(now_ms + ttl) .. ' ' .. ttl .. ' ' .. owner)
 end
 
--- Returns the reply that refuses an acquire of KEYS[1]; or nothing, and whether the owner is the holder.
+-- Checks whether the owner may acquire KEYS[1]. Returns a reply if the lock is busy or the key is no mutex. Otherwise
+-- returns nothing, and whether the owner already holds the lock.
 local function check_mutex(owner)
   local kind = kind_of(KEYS[1])
   if kind ~= 'hash' then
@@ -47,10 +50,11 @@ local function check_mutex(owner)
   return left == -1 and is_data(KEYS[1]) and {3, now, kind} or {1, now, left}
 end
 
--- Announces a free lock on its channel and to the first subscribed fair waiter. Returns the number of receivers.
+-- Signals a free lock on its channel. If a fair mutex has waiters under this name, also wakes the first one that is
+-- subscribed. Returns the number of receivers.
 local function signal(key_channel, key_fair_queue, message)
   local receivers = publish(key_channel, message)
-  -- `ipairs` finds no elements in an error.
+  -- If LRANGE fails, `ipairs` finds no elements in its error, and the loop is skipped.
   for _, waiter in ipairs(pcall('LRANGE', key_fair_queue, 0, ${MAX_FAIR_WAKE_UPS} - 1)) do
     local woken = pcall('PUBLISH', key_channel .. ':' .. waiter, '0')
     if woken ~= 0 then

@@ -1,20 +1,20 @@
 -- plain_mutex/acquire: acquires the mutex, or returns the time left of the current hold (plain layout).
 --
--- KEYS[1]  the lock: a string, the owner id
--- KEYS[2]  the clock key: a sorted set of the last tokens
--- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
+-- KEYS[1]  the lock: a string with the owner id of the holder
+-- KEYS[2]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
+-- KEYS[3]  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
 -- KEYS[4]  the kind record: which kind of semaphore or latch the counter belongs to
--- KEYS[5]  the yield record
--- KEYS[6]  the grant record: "first size since"
+-- KEYS[5]  the yield record: says for which waiters a free object is kept (turns/record.rs)
+-- KEYS[6]  the grant record: "<first token> <number of tokens> <time of the grant>"
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  the most tokens to reserve
+-- ARGV[3]  the maximum number of fencing tokens to reserve
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[6]  1 if the caller is refused during a yield, else 0
--- ARGV[7]  how long a refused caller counts as polling, in milliseconds
--- ARGV[8]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
+-- ARGV[5]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[6]  1 if the caller gets a busy reply during a yield (turns/yielding.rs), else 0
+-- ARGV[7]  for how many milliseconds the caller counts as polling if the lock is held
+-- ARGV[8]  the role in priorities (turns/priority.rs): empty to ignore them, "id waited" if starving, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
@@ -24,10 +24,11 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     9 to 16 commands when granted, 5 to 10 when busy, each O(log(blocks)). All checks come before the first
---          write, which a server that is out of memory refuses.
+-- Cost     9 to 16 commands when granted, 5 to 10 when busy, each O(log(clock key size)). All checks come before the
+--          first write, which a server that is out of memory refuses.
 
--- Returns the reply that refuses the request; or nothing, and whether the owner is the holder.
+-- Checks whether the owner may acquire the lock. Returns a reply if the lock is busy or the key is no mutex. Otherwise
+-- returns nothing, and whether the owner already holds the lock.
 local function check_plain(owner)
   local holder = get_string(KEYS[1])
   if not holder or holder == owner then
@@ -36,6 +37,7 @@ local function check_plain(owner)
   if type(holder) ~= 'string' then
     return is_failure(holder) and holder or {3, now, kind_of(KEYS[1])}
   end
+  -- A number is either the owner id of a hand-written lock, or the counter of a semaphore or latch.
   local kind = string.find(holder, '^%-?%d+$') and kind_on_record(KEYS[4])
   return kind and {3, now, kind} or {1, now, call('PTTL', KEYS[1])}
 end

@@ -1,11 +1,11 @@
 -- plain_mutex/force_release: releases the mutex regardless of its owner, and wakes waiters (plain layout).
 --
--- KEYS[1]  the lock: a string, the owner id
+-- KEYS[1]  the lock: a string with the owner id of the holder
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
--- KEYS[4]  the grant record: "first size since"
+-- KEYS[4]  the grant record: "<first token> <number of tokens> <time of the grant>"
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             the lock was free
 --          {3, server time, kind}       a key holds another kind of object
 --
@@ -17,6 +17,7 @@ end
 if kind ~= 'string' then
   return {3, now, kind}
 end
+-- A number with a kind record is the counter of a semaphore or latch, and must stay.
 kind = string.find(get_string(KEYS[1]), '^%-?%d+$') and kind_on_record(KEYS[3])
 if kind then
   return {3, now, kind}

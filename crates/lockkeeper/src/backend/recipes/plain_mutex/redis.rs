@@ -1,4 +1,4 @@
-//! The script calls of the mutex in the plain layout.
+//! Builds the script calls of the mutex in the plain layout. Each Lua file's header describes its keys and arguments.
 
 use super::PlainMutexSteps;
 use crate::backend::recipes::calls::{Calls, Window, grant_call, uncontended_call};
@@ -71,7 +71,7 @@ fn release_call(script: &'static Script, step: &Release) -> ScriptCall {
     script.call(&keys, &[&step.owner])
 }
 
-/// Calls the small script that is tried first.
+/// Builds the call of the cheap release script, which the engine tries first if the lock seems to have no waiters.
 pub(crate) fn release_uncontended_call(step: &Release) -> ScriptCall {
     release_call(&RELEASE_UNCONTENDED, step)
 }

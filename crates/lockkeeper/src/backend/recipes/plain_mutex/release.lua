@@ -1,13 +1,13 @@
 -- plain_mutex/release: releases this owner's hold, and wakes all waiters (plain layout).
 --
--- KEYS[1]  the lock: a string, the owner id
+-- KEYS[1]  the lock: a string with the owner id of the holder
 -- KEYS[2]  the signal channel
--- KEYS[3]  the yield record
--- KEYS[4]  the grant record: "first size since"
+-- KEYS[3]  the yield record: says for which waiters a free object is kept (turns/record.rs)
+-- KEYS[4]  the grant record: "<first token> <number of tokens> <time of the grant>"
 --
 -- ARGV[1]  owner id
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --

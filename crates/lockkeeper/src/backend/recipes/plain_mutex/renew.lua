@@ -4,8 +4,8 @@
 -- KEYS[n+1..2n]   their grant records
 --
 -- ARGV[1]         use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]         response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[3]         lease in milliseconds: the new TTL; a longer one is kept
+-- ARGV[2]         the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[3]         lease in milliseconds: the new TTL, unless more time is left
 -- ARGV[4]         the longest lease ever requested for these holds: a longer TTL is cut to it
 -- ARGV[5..n+4]    the owner ids
 --

@@ -2,7 +2,7 @@
 -- waiting writer blocks new readers, but a reader that has waited long may enter once the lock is free.
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  the key of the read hold, which expires with it
+-- KEYS[2]  the key of the read hold, whose TTL is its lease
 -- KEYS[3]  the write intents: a sorted set of waiting writers, scored by expiry
 -- KEYS[4]  the reader priority: while this key exists, readers that have waited long come first
 --
@@ -10,9 +10,9 @@
 -- ARGV[2]  lease in milliseconds
 -- ARGV[3]  how long the caller has waited, in milliseconds; -1 if it does not wait
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[5]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 --
--- Reply    {0, server time}               granted; so is a retry
+-- Reply    {0, server time}               granted; a retry gets the same reply
 --          {1, server time, left}         a writer holds or waits; `left` is the TTL of the lock or of the intent
 --          {1, server time, left, retry}  the same; the caller must retry in `retry` milliseconds
 --          {2, server time}               the use-by has passed or is too far ahead
@@ -41,6 +41,8 @@ if mode == 'write' then
 end
 local is_holder = mode and call('HEXISTS', KEYS[1], ARGV[1]) == 1
 local intent = is_holder and 0 or intent_left(KEYS[3])
+-- A write intent blocks a new reader. One that has waited long ignores it if the lock is free or it is the readers'
+-- turn.
 if intent > 0 and not (has_priority and (not mode or call('PTTL', KEYS[4]) > 0)) then
   local left = mode and call('PTTL', KEYS[1]) or intent
   if waited < 0 then

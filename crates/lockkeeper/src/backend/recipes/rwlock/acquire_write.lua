@@ -3,21 +3,21 @@
 -- writer that will wait records a write intent, which blocks new readers.
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  the clock key: a sorted set of the last tokens
--- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
+-- KEYS[2]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
+-- KEYS[3]  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
 -- KEYS[4]  the prefix of the keys of all read holds
 -- KEYS[5]  the write intents: a sorted set of waiting writers, scored by expiry
 -- KEYS[6]  the reader priority: while this key exists, readers that have waited long come first
--- KEYS[7]  the grant record: "first size since"
--- KEYS[8]  the yield record
+-- KEYS[7]  the grant record: "<first token> <number of tokens> <time of the grant>"
+-- KEYS[8]  the yield record: says for which waiters a free object is kept (turns/record.rs)
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  the most tokens to reserve
+-- ARGV[3]  the maximum number of fencing tokens to reserve
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[6]  1 if a refused caller will wait, else 0
--- ARGV[7]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
+-- ARGV[5]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[6]  1 if the caller will wait when the lock is busy, else 0
+-- ARGV[7]  the role in priorities (turns/priority.rs): empty to ignore them, "id waited" if starving, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held, or reserved for readers, for `left` milliseconds

@@ -1,4 +1,7 @@
-//! The embedded steps of the read-write lock.
+//! The embedded steps of the read-write lock. They do on the in-memory store what its Lua scripts do on Redis.
+//!
+//! The target says whether the caller reads or writes. An acquire that replaces another hold (`from`) is an upgrade or
+//! a downgrade. `fairness.rs` explains the write intents and the reader priority.
 
 use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
 use super::hash::{RwLockHash, read_lock};
@@ -29,7 +32,7 @@ impl Steps for RwLockSteps {
         }
     }
 
-    /// A reader renews only its own key, and extends the hash to match.
+    /// Renews a hold. A reader renews the key of its own hold, and makes the hash last at least as long.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let target = &*step.target;
         if target.spec == &WRITER {
@@ -52,7 +55,7 @@ impl Steps for RwLockSteps {
         }
     }
 
-    /// A lock in the other mode is not changed.
+    /// Releases all read holds or the write hold, as the target says. A lock in the other mode is not changed.
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
         let writes = target.spec == &WRITER;
         let held = read_lock(store, target)?.is_some_and(|lock| lock.writes == writes);
@@ -81,6 +84,8 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
         || has_priority && (lock.is_none() || store.ttl(&target.readers_key()).is_some());
     if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
         let mut busy = Busy::until(lock.map_or(Some(intent), |lock| lock.time_left));
+        // A waiting reader retries when the intents expire. If the lock is free, it also retries as soon as it has
+        // waited long enough to ignore them.
         busy.retry_after = waited.map(|waited| match lock {
             Some(_) => intent + 1,
             None => (intent + 1).min((READER_PRIORITY_AFTER + 1).saturating_sub(waited)),
@@ -110,7 +115,9 @@ fn new_hash(step: &Acquire) -> Value {
     Value::hash(&[("mode", step.target.spec.mode()), (step.owner.as_str(), "1")])
 }
 
-/// Acquires the write hold, which also drops the fields of expired readers. A writer that will wait records an intent.
+/// Acquires the write hold. The new hash replaces the old one, with any fields of expired readers.
+///
+/// If the lock is busy and the writer will wait, it records a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
     let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
@@ -162,6 +169,7 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
         fairness::limit_priority(store, target);
         store.publish(target.channel(), WAKE_ALL);
     } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
+        // This is a retry of a downgrade that has succeeded.
         store.extend(&key, step.lease);
     } else {
         return Err(not_held());
@@ -212,7 +220,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
         return Ok(Released::NotThere);
     };
     store.remove(target.token_key());
-    // Only a Redisson writer can have read holds as well. They keep the hash alive, in read mode.
+    // A Redisson writer can also have read holds. If so, the hash stays for them, in read mode.
     let longest = lock.longest_read_ttl(store, target, Some(owner));
     expire_with(store, target, longest);
     store.remove_field(target.key(), owner.as_str());

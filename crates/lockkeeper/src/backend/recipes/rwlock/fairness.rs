@@ -1,16 +1,17 @@
-//! Keeps readers and writers from starving each other, with two keys beside Redisson's.
+//! Keeps the readers and writers of a read-write lock from starving each other.
 //!
-//! Redisson admits a reader whenever no writer holds the lock, so a stream of readers can block writers forever. Our
-//! callers take turns:
+//! Redisson admits a reader whenever no writer holds the lock, so a steady stream of readers can block writers forever.
+//! Lockkeeper adds two keys, with which its own callers take turns:
 //!
-//! - A waiting writer records a *write intent*, which blocks our new readers. The intent of a silent writer expires
-//!   after two seconds.
-//! - A reader that has waited for more than a second ignores intents once the lock is free. If a writer was faster,
-//!   the reader sets the *reader priority*. After that writer's release, the other writers hold back for one short
-//!   turn, and all readers that have waited long enter together.
+//! - A waiting writer records a *write intent*. While there is one, new readers get a busy reply. The intent expires
+//!   two seconds after the writer's last request.
+//! - A stream of writers could then block the readers. So a reader that has waited for more than a second ignores the
+//!   intents once the lock is free. If a writer acquires the lock first, that reader sets the *reader priority*. After
+//!   this writer's release, the other writers get a busy reply for one short turn, and all readers that have waited
+//!   long enter together.
 //!
-//! So a writer waits for the current readers and at most one more group of them. A reader waits for the current
-//! holders and at most two more writers. Redisson's callers ignore both keys. All times are milliseconds.
+//! So a writer waits for the current readers and at most one more group of them. A reader waits for the current holders
+//! and at most two more writers. Redisson's callers ignore both keys. All times here are milliseconds.
 
 use super::hash::MAX_READ_HOLDS;
 use super::{WAKE_ALL, WAKE_ONE};
@@ -19,6 +20,7 @@ use crate::backend::recipes::store::{Store, Value, signed};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Target};
 
+/// How long a write intent lasts after the writer's last request.
 const WRITE_INTENT_TTL: u64 = 2_000;
 
 /// How often a waiting writer retries, which renews its intent.
@@ -27,7 +29,7 @@ pub(super) const WRITER_POLL_INTERVAL: u64 = 1_000;
 /// A reader that has waited longer than this has priority.
 pub(super) const READER_PRIORITY_AFTER: u64 = 1_000;
 
-/// How long writers hold back for readers with priority.
+/// How long a free lock is kept for the readers with priority.
 const READER_TURN: u64 = 50;
 
 /// How long the reader priority outlives the current writer's lease.
@@ -71,7 +73,9 @@ pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owne
     }
 }
 
-/// Limits the reader priority to one turn, since no writer holds the lock. Returns its TTL, if it is set.
+/// Cuts the TTL of the reader priority to one turn, and returns that TTL if the priority is set.
+///
+/// Steps call this when no writer holds the lock, because the readers' turn has then begun.
 pub(super) fn limit_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let key = target.readers_key();
     store.ttl(&key)?;

@@ -3,12 +3,12 @@
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
 -- KEYS[2]  the signal channel
--- KEYS[3]  the grant record: "first size since"
+-- KEYS[3]  the grant record: "<first token> <number of tokens> <time of the grant>"
 --
 -- ARGV[1]  the mode: read or write
 -- ARGV[2]  the message: ${WAKE_ONE} wakes one waiter per process, ${WAKE_ALL} wakes all
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             not held in that mode
 --          {3, server time, kind}       a key holds another kind of object
 --

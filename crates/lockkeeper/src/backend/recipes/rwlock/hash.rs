@@ -1,6 +1,9 @@
-//! Reads a read-write lock in Redisson's layout: a hash of the mode and the holders, and one key per read hold.
+//! Reads the holders of a read-write lock for the embedded steps. `shared.lua` does the same for the scripts.
 //!
-//! Each read hold expires with its own key. The hash expires with the longest of them.
+//! The lock is a hash with the field `mode`, and with each holder's hold count. The count can exceed 1 for Redisson's
+//! re-entrant holders. A field cannot expire by itself, so each read hold also has a key whose TTL is its lease. A
+//! reader whose keys have expired no longer holds the lock, even if its field is still there. The hash expires with the
+//! read hold that lasts longest.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +13,18 @@ use crate::base::owner::Owner;
 use crate::base::random::HashMap;
 use crate::engine::{StepError, Target};
 
-/// How many read holds one step examines. Each is a key, and a hash may count any number of them.
+/// The maximum number of read holds that one step examines.
+///
+/// Each hold is a key to read, and the counts in the hash can be arbitrarily large.
 pub(super) const MAX_READ_HOLDS: u64 = 1_000;
 
 /// A snapshot of a held lock.
 pub(super) struct RwLockHash {
+    /// Whether the lock is in write mode.
     pub(super) writes: bool,
     /// Each holder's hold count.
     pub(super) holders: BTreeMap<String, u64>,
+    /// The TTL of the hash in milliseconds.
     pub(super) time_left: Option<u64>,
 }
 
@@ -26,9 +33,9 @@ impl RwLockHash {
         self.holders.contains_key(owner.as_str())
     }
 
-    /// The longest TTL of the read holds of other owners, or 0 if all have expired.
+    /// The longest TTL among the read holds, without those of `except`. It is 0 if all have expired.
     ///
-    /// Returns `None` if there are too many holds to examine. They then count as live until the hash expires.
+    /// Returns `None` if there are too many holds to examine. They then count as held until the hash expires.
     pub(super) fn longest_read_ttl(
         &self,
         store: &mut Store<'_>,
@@ -56,7 +63,9 @@ fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -
     keys.filter_map(|key| store.ttl(&key)).max().unwrap_or(0)
 }
 
-/// Each holder's longest read hold, for an inspection. Empty if there are too many holds to examine.
+/// For each holder, the longest TTL of its read holds. An inspection reports these.
+///
+/// The result is empty if there are too many holds to examine.
 pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<String, Option<u64>> {
     let mut ttls = HashMap::default();
     if let Ok(Some(lock)) = read_lock(store, target)
@@ -69,7 +78,7 @@ pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<
     ttls
 }
 
-/// Returns `None` if the lock is free. Fails if the key is not a read-write lock.
+/// Reads the lock's hash. Returns `None` if the lock is free, and fails if the key is not a read-write lock.
 pub(super) fn read_lock(store: &mut Store<'_>, target: &Target) -> Result<Option<RwLockHash>, StepError> {
     let fields = match store.get(target.key()).map(|entry| &entry.value) {
         None => return Ok(None),

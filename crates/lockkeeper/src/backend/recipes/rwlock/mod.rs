@@ -1,4 +1,10 @@
-//! Redisson's read-write lock.
+//! The read-write lock, stored as in Redisson.
+//!
+//! The lock is a hash with the field `mode`, which is `read` or `write`, and one field for each holder. Each read hold
+//! also has a key of its own, whose TTL is its lease.
+//!
+//! `hash` reads these keys, and `fairness` keeps readers and writers from starving each other. `redis` builds the
+//! script calls, and `embedded` has the same steps in Rust.
 
 mod embedded;
 mod fairness;
@@ -15,13 +21,15 @@ use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
 use crate::engine::{Holder, Inspection, Layout, WRITER};
 
-/// Redisson's messages: the first wakes one waiter in each process, the second wakes all.
+/// Redisson's message that wakes one waiter in each process.
 const WAKE_ONE: i64 = 0;
+/// Redisson's message that wakes all waiters.
 const WAKE_ALL: i64 = 1;
 
+/// Implements the embedded steps and the script calls, for both readers and writers.
 pub(super) struct RwLockSteps;
 
-/// Reports the readers or the writer, and the waiting writers.
+/// Describes the lock for an inspection: its readers or its writer, and the waiting writers.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let is_written = fields.get("mode")? == WRITER.mode();
     let holders = fields.iter().filter(|(field, _)| *field != "mode");

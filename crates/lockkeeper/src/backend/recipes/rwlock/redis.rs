@@ -1,4 +1,7 @@
-//! The script calls of the read-write lock.
+//! Builds the script calls of the read-write lock. Each Lua file's header describes its keys and arguments.
+//!
+//! The target says whether the caller reads or writes. An acquire that replaces another hold (`from`) is an upgrade or
+//! a downgrade.
 
 use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};

@@ -3,13 +3,13 @@
 -- If only expired readers remain, it is deleted and waiters are woken.
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  the key of the read hold, which expires with it
+-- KEYS[2]  the key of the read hold, whose TTL is its lease
 -- KEYS[3]  the prefix of the keys of all read holds
 -- KEYS[4]  the signal channel
 --
 -- ARGV[1]  owner id
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             not held by this owner; its field, if any, is removed
 --          {3, server time, kind}       a key holds another kind of object
 --

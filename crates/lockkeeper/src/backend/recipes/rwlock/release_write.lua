@@ -6,11 +6,11 @@
 -- KEYS[2]  the prefix of the keys of all read holds
 -- KEYS[3]  the signal channel
 -- KEYS[4]  the write intents: a sorted set of waiting writers, scored by expiry
--- KEYS[5]  the grant record: "first size since"
+-- KEYS[5]  the grant record: "<first token> <number of tokens> <time of the grant>"
 --
 -- ARGV[1]  owner id
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
 --          {1, server time}             not held by this owner, which no longer waits
 --          {3, server time, kind}       a key holds another kind of object
 --
@@ -28,7 +28,7 @@ if mode ~= 'write' or call('HEXISTS', KEYS[1], ARGV[1]) == 0 then
   return {1, now}
 end
 call('UNLINK', KEYS[5])
--- Only a Redisson writer can have read holds as well.
+-- A Redisson writer can also have read holds. If so, the hash stays for them, in read mode.
 local left = 0
 if call('HLEN', KEYS[1]) > 2 then
   left = longest_read_ttl(KEYS[1], KEYS[2], ARGV[1])

@@ -1,4 +1,6 @@
--- Functions for the read-write lock. fairness.rs explains write intents and reader priority. Times are milliseconds.
+-- Functions for the scripts of the read-write lock. All times are milliseconds.
+--
+-- hash.rs explains how the holds are stored, and fairness.rs explains write intents and the reader priority.
 
 -- Returns the mode of the lock, or nil if it is free. If the key holds something else, the second result is its type.
 local function mode_of(key)
@@ -13,7 +15,8 @@ local function mode_of(key)
   return nil, kind
 end
 
--- Whether the hash counts more read holds than one script may read. The owner `except` is ignored.
+-- Whether the hash has more read holds than one script may examine. `fields` is the reply to HGETALL, and the holds of
+-- the owner `except` are not counted.
 local function has_too_many_holds(fields, except)
   local holds = 0
   for i = 1, #fields, 2 do
@@ -24,7 +27,8 @@ local function has_too_many_holds(fields, except)
   return holds > ${MAX_READ_HOLDS}
 end
 
--- Returns the longest TTL of one owner's read holds, or 0 if all have expired. With `first`, any live hold will do.
+-- Returns the longest TTL of one owner's read holds, or 0 if all have expired. If `first` is true, it stops at the
+-- first hold that has not expired.
 local function reader_ttl(key_prefix, owner, holds, first)
   local longest = 0
   for number = 1, string.find(holds, '^%d+$') and tonumber(holds) or 0 do
@@ -37,8 +41,8 @@ local function reader_ttl(key_prefix, owner, holds, first)
   return longest
 end
 
--- Returns the same over all owners other than `except`. Returns nil if there are too many holds to read; they then
--- count as live until the hash expires.
+-- Like `reader_ttl`, for all owners other than `except`. Returns nil if there are too many holds to examine. They then
+-- count as held until the hash expires.
 local function longest_read_ttl(key, key_prefix, except, first)
   local fields = is_small(key, ${MAX_READ_HOLDS} + 1, 1048576) and call('HGETALL', key)
   if not fields or has_too_many_holds(fields, except) then
@@ -62,7 +66,8 @@ local function intent_left(key)
   return expiry and math.max(0, tonumber(expiry) - now_ms) or 0
 end
 
--- Limits the reader priority to one turn, since no writer holds the lock. Returns its TTL, or 0 if there is none.
+-- Cuts the TTL of the reader priority to one turn. Scripts call this when no writer holds the lock, because the
+-- readers' turn has then begun. Returns that TTL, or 0 if the priority is not set.
 local function limit_priority(key)
   local left = call('PTTL', key)
   if left > ${READER_TURN} then

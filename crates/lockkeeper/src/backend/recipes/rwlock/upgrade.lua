@@ -2,17 +2,17 @@
 -- rwlock/upgrade: turns the only read hold into the write hold (Redisson's layout).
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  the clock key: a sorted set of the last tokens
--- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
+-- KEYS[2]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
+-- KEYS[3]  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
 -- KEYS[4]  the prefix of the keys of all read holds
--- KEYS[5]  the key of the read hold, which expires with it
--- KEYS[6]  the grant record: "first size since"
+-- KEYS[5]  the key of the read hold, whose TTL is its lease
+-- KEYS[6]  the grant record: "<first token> <number of tokens> <time of the grant>"
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  the most tokens to reserve
+-- ARGV[3]  the maximum number of fencing tokens to reserve
 -- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[5]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 -- ARGV[6]  owner id of the read hold
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens

@@ -1,4 +1,10 @@
--- Functions for all scripts. Another client may have written anything under our keys, so every read is bounded.
+-- Functions that every script may use.
+--
+-- Another client may have written a value of any type and size under a lock's keys. So these functions limit how much
+-- they read, because a script that reads a huge value blocks the server.
+--
+-- Most scripts reply with {status, server time, ...}. The status is 0 for success, 1 if the object is busy or not held,
+-- 2 if the request came after its use-by, 3 if a key holds another kind of object, and 4 if a required hold is missing.
 
 local call = redis.call
 
@@ -21,7 +27,8 @@ local function integer(number)
   return string.format('%.0f', number)
 end
 
--- Whether the use-by time has passed or is implausibly far ahead. Raises an error if an argument is not a number.
+-- Whether the use-by has passed, or is more than twice the request's timeout (`limit`) ahead. Raises an error if an
+-- argument is not a number.
 local function is_late(use_by, limit)
   use_by, limit = use_by + 0, limit + 0
   return now > use_by or use_by > now + 2 * limit
@@ -45,7 +52,7 @@ local function string_or_empty(key)
 end
 
 -- Returns the type of a key, followed by the `mode` field if it is a hash with one. A mode that is not a short word
--- cannot be ours and is left out.
+-- cannot belong to an object, and is left out.
 local function kind_of(key)
   local kind = call('TYPE', key).ok
   if kind ~= 'hash' or call('HEXISTS', key, 'mode') == 0 then
@@ -55,8 +62,8 @@ local function kind_of(key)
   return 'hash ' .. (string.match(mode, '^%a+$') or '')
 end
 
--- Whether a hash is within both limits, and so may be read whole. MEMORY USAGE would be shorter, but many providers
--- withhold it.
+-- Whether a hash has at most `fields` fields and `bytes` bytes, so that it is safe to read all of it. MEMORY USAGE
+-- would be simpler, but many providers forbid that command.
 local function is_small(key, fields, bytes)
   if call('HLEN', key) > fields then
     return false
@@ -74,14 +81,15 @@ local function extend(key, ttl)
   end
 end
 
--- Publishes a message and returns the number of receivers. A missing permission is no error: waiters also poll.
+-- Publishes a message and returns the number of receivers. A missing permission is ignored, because waiters also poll.
 local function publish(key_channel, message)
   local receivers = pcall('PUBLISH', key_channel, message)
   return type(receivers) == 'number' and receivers or 0
 end
 
--- Runs `apply` once per idempotency key; ARGV[1] and ARGV[2] are the use-by time and the response limit. If `apply`
--- returns a number, it is stored for retries. If it returns a table, that is the reply and nothing is stored.
+-- Runs `apply` only once for each idempotency key. ARGV[1] must be the use-by, and ARGV[2] the request's timeout. If
+-- `apply` returns a number, that result is stored in `key_result`, where a retry finds it. If it returns a table, that
+-- table is the reply, and nothing is stored.
 local function idempotent(key_result, apply)
   if is_late(ARGV[1], ARGV[2]) then
     return {2, now}

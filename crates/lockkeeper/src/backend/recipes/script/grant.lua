@@ -1,22 +1,27 @@
--- Fencing tokens, and the common part of all scripts that grant them. store/token.rs explains the rules.
+-- Fencing tokens, and the common part of all scripts that grant them.
+--
+-- Tokens follow the server time in microseconds. A grant reserves a block of consecutive tokens. The clock key is a
+-- sorted set that keeps tokens rising if the clock steps back. The score of its empty member, the mark, is the latest
+-- time that was used. Its other members are names whose last token is above the mark. store/token.rs explains the rules
+-- in full.
 
 -- Returns the error for a token that would be too high, or for a token key that holds something else.
 local function exhausted()
   return redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
 end
 
--- Returns the first token that is above a score of the clock key, and not below the server time.
+-- Returns the lowest token that is above `score` and not below the server time. `score` comes from the clock key.
 local function token_after(score)
   return score and math.max(math.floor(score + 0) + 1, now) or now
 end
 
--- Formats a token, which is slow. Usually it is the server time, whose digits are at hand.
+-- Formats a token. string.format is slow, so this reuses the digits of TIME if the token is the server time.
 local function digits(token)
   return token == now and now % 1e6 >= 1e5 and time[1] .. time[2] or integer(token)
 end
 
--- Finds the next block of up to `size` tokens for the lock `key`, and writes nothing. `key_peer` is Redisson's token,
--- unless that is known not to exist. Returns an error reply; or false and the block.
+-- Finds the next block of up to `size` tokens for the lock `key`, and writes nothing. `key_peer` is Redisson's token
+-- key, or nil if that key is known not to exist. Returns an error reply, or else false and the block.
 local function next_block(key, key_clock, key_peer, size)
   local scores = pcall('ZMSCORE', key_clock, '', key)
   if scores.err then
@@ -33,7 +38,7 @@ local function next_block(key, key_clock, key_peer, size)
     first = math.max(first, peer + 1)
   end
   size = math.max(size - (first - mark), math.min(size, ${MIN_BLOCK}))
-  -- The parentheses keep every intermediate result exact.
+  -- The parentheses keep the intermediate result below 2^53, where Lua's numbers are exact.
   local last = first + (size - 1)
   if last >= ${NUMBER_LIMIT} then
     return exhausted()
@@ -44,7 +49,7 @@ local function next_block(key, key_clock, key_peer, size)
   }
 end
 
--- Removes names from the clock key whose tokens the mark has passed.
+-- Removes the names from the clock key whose last token is below the mark.
 local function prune_clock(key_clock)
   local passed = call('ZRANK', key_clock, '') or 0
   if passed > 0 then
@@ -52,7 +57,7 @@ local function prune_clock(key_clock)
   end
 end
 
--- Takes a block, so that all later tokens of its lock are higher. Returns the grant record.
+-- Records a block as used, so that all later tokens of its lock are higher. Returns the hold's grant record.
 local function take_block(block)
   local key_clock, key_peer, mark = block.key_clock, block.key_peer, digits(block.mark)
   local last = mark
@@ -70,7 +75,7 @@ local function take_block(block)
   return first .. (block.size == 1 and ' 1 ' or ' ' .. block.size .. ' ') .. (block.mark == now and mark or digits(now))
 end
 
--- Returns the first token, the number of tokens and the time in a grant record, if it is one.
+-- Parses a grant record into the first token, the number of tokens and the time. Returns nothing if it is invalid.
 local function parse_grant(record)
   local first, size, since = string.match(type(record) == 'string' and record or '', '^(%d+) ([1-9]%d*) (%d+)$')
   if first and first + (size - 1) < ${NUMBER_LIMIT} then
@@ -78,11 +83,12 @@ local function parse_grant(record)
   end
 end
 
--- Grants a lock with a block of tokens. Reads the first three keys and the first five arguments.
---   check(owner)                 returns the reply that refuses the request; or nothing, and whether the owner is the
---                                holder
+-- Grants a lock with a block of tokens, and returns the script's reply. A retry by the holder gets the same tokens, and
+-- extends the lease. This function reads the script's first three keys and first five arguments.
+--   check(owner)                 returns a reply if the lock cannot be granted; otherwise nothing, and whether the
+--                                owner already holds the lock
 --   write(owner, record, block)  writes a new hold
---   key_record                   the key of the grant record, unless `write` puts that into the lock's hash
+--   key_record                   the key of the grant record, or nil if `write` puts the record into the lock's hash
 local function grant(check, write, key_record)
   local owner = ARGV[1]
   if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 then
@@ -119,9 +125,10 @@ local function grant(check, write, key_record)
   return {0, now, first, size}
 end
 
--- Adopts the token ARGV[1], which another server has granted to the holder at its time ARGV[3]. Returns the reply.
+-- Adopts the token that a quorum has chosen for a hold, and returns the script's reply. ARGV[1] is the token, and
+-- ARGV[3] the time of the server that granted it.
 --   record         the grant record of the hold on this server
---   write(record)  replaces it
+--   write(record)  replaces that record
 local function raise_token(record, write)
   local token = ARGV[1] + 0
   if token < 1 or token >= ${NUMBER_LIMIT} then

@@ -1,18 +1,26 @@
 //! Assembles the Lua scripts, and builds the `EVALSHA` commands that call them.
 //!
-//! A script is one file with a header and a body. It may use the functions of the Lua files in this folder and in
-//! `turns`, and of the libraries that its object names. `${NAME}` stands for the Rust constant of that name, which both
-//! engines share.
+//! A script is one file, with a header comment and a body. Scripts on Redis cannot import code, so this module builds
+//! the source that is sent to the server from these parts:
 //!
-//! A script that builds key names starts with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line, and
-//! for Redis it is a comment.
+//! 1. The header.
+//! 2. The check of the script's [`permissions`].
+//! 3. The library definitions that the body uses, directly or indirectly. A library is a file of shared Lua functions.
+//!    Every script may use those in this folder and in `turns`, and an object can name further ones.
+//! 4. The body.
 //!
-//! A library is split into paragraphs at empty lines, so its functions must not contain one. Each paragraph
-//! defines one `local` and may use only those above it.
+//! It then replaces each `${NAME}` with the Rust constant of that name, which the embedded steps use too. Comments in
+//! these parts are kept, so they are part of the script's hash.
 //!
-//! A script first checks its [`permissions`], unless its name ends in `_uncontended`. Such a script changes a lock with
-//! one command, or with commands that it has already run. If the server refuses one, it declines the request, and the
-//! general script reports the error.
+//! The Lua code must follow these rules:
+//!
+//! - A library is split into *paragraphs* at its empty lines, so a function in a library must not contain an empty
+//!   line. Each paragraph defines one `local`, and may use only the definitions above it.
+//! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line,
+//!   and for Redis it is a comment.
+//! - A script whose name ends in `_uncontended` gets no check of its permissions, so it must not be able to fail
+//!   halfway. It changes a lock with one command, or only with commands that it has already run. If the server refuses
+//!   a command, the script declines the request. The general script then runs, and reports the error.
 
 mod permissions;
 
@@ -29,7 +37,9 @@ use crate::backend::recipes::turns::yielding::YIELD_LUA;
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
 
-/// Declares the scripts of one folder with the libraries that they use, and `SCRIPTS`, the list of them.
+/// Declares a static `Script` for each Lua file of one folder, and the static `SCRIPTS`, which lists them.
+///
+/// `$libraries` are the libraries that these scripts may use besides the common ones.
 macro_rules! scripts {
     ($folder:literal with $libraries:expr; $($script:ident = $file:literal;)+) => {
         $(pub(crate) static $script: Script =
@@ -82,8 +92,9 @@ impl ScriptArg for Owner {
 pub(crate) struct Script {
     name: &'static str,
     libraries: &'static [LuaLibrary],
+    /// The content of the script's own file: its header and its body.
     file: &'static str,
-    /// Source and hash, for ordinary and for sharded pub/sub.
+    /// The assembled source and its hash, once for ordinary and once for sharded pub/sub.
     variants: [OnceLock<(String, String)>; 2],
 }
 
@@ -116,10 +127,10 @@ impl Script {
         (source, hash)
     }
 
-    /// Adds the library definitions that the script uses and the check of its permissions, and fills in the constants.
+    /// Builds the complete source, as the module's documentation describes.
     ///
-    /// The other definitions are left out, because each costs time in every call, and because the permissions of an
-    /// object are derived from the commands in its scripts.
+    /// Library definitions that the script does not use are left out for two reasons. Each definition costs time in
+    /// every call. And the permissions that an object needs are derived from the commands in its scripts.
     fn assemble(&self) -> String {
         let header = self
             .file
@@ -151,7 +162,7 @@ impl Script {
         self.call_joined(keys, &[], arguments)
     }
 
-    /// Like [`call`](Self::call), with the keys in two parts, so that the caller need not allocate.
+    /// Like [`call`](Self::call), but takes the keys as two slices, so that the caller need not allocate to join them.
     pub(crate) fn call_joined(&'static self, keys: &[&str], more: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
         let count = keys.len() + more.len();
         let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
@@ -165,7 +176,7 @@ impl Script {
         (self, command)
     }
 
-    /// Turns a call into an `EVAL` that carries the source.
+    /// Converts an `EVALSHA` call into an `EVAL` that carries the whole source.
     pub(crate) fn whole_call(&self, call: &Cmd, sharded: bool) -> Cmd {
         let mut command = redis::cmd("EVAL");
         command.arg(self.variant(sharded).0);
@@ -173,12 +184,15 @@ impl Script {
         command
     }
 
+    /// Builds the `SCRIPT LOAD` command for this script.
     pub(crate) fn load_command(&self, sharded: bool) -> Cmd {
         redis::cmd("SCRIPT").arg("LOAD").arg(self.variant(sharded).0).take()
     }
 }
 
-/// Puts the definitions that some code uses before it.
+/// Returns `code`, preceded by those `definitions` that it uses directly or indirectly.
+///
+/// A definition can use only earlier ones, so one pass from the last to the first finds them all.
 fn with_definitions(code: &str, definitions: Vec<&str>) -> String {
     let mut paragraphs = vec![code];
     for definition in definitions.into_iter().rev() {
@@ -204,7 +218,7 @@ fn commands_in(code: &str) -> Vec<String> {
     code.split("call('").skip(1).map(command).collect()
 }
 
-/// How code refers to the `local` that a paragraph defines: `name(` for a function, `name` for a value.
+/// The text by which other code refers to the `local` of a paragraph: `name(` for a function, `name` for a value.
 fn defined_name(paragraph: &str) -> Option<&str> {
     let definition = paragraph.lines().find_map(|line| line.strip_prefix("local "))?;
     match definition.strip_prefix("function ") {

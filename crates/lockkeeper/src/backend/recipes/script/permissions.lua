@@ -1,16 +1,16 @@
--- Refuses the request unless the server allows each command of this script. permissions.rs explains why and how.
+-- Fails the request unless the server allows every command of this script. permissions.rs explains why and how.
 do
   local function try_each(try, key)
     return ${TRIES}
   end
   local key, ask = unpack(KEYS, 1, 1), redis.acl_check_cmd
-  -- This fails before Redis 7, and for a command that does not exist.
+  -- The fast path. It raises an error before Redis 7, and for a command that the server does not know.
   local can_ask, are_allowed = _G.pcall(try_each, ask, key)
   if are_allowed ~= true then
     local refusal
     try_each(function(command, ...)
       local is_forbidden = can_ask and not ask(command, ...)
-      -- Running a forbidden command changes nothing, and enters it in the server's ACL LOG.
+      -- A forbidden command is run anyway. That changes nothing, but the server then lists it in its ACL LOG.
       local result = (is_forbidden or not can_ask) and redis.pcall(command, ...)
       local message, name = type(result) == 'table' and result.err or '', "'" .. string.lower(command) .. "'"
       local says_so = string.find(message, "can't run this command") or string.find(message, 'no permissions to run')

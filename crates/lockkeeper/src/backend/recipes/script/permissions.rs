@@ -1,20 +1,24 @@
-//! The check with which a script makes sure, before its first write, that it may run all its commands.
+//! Generates the Lua code with which a script checks its permissions before its first write.
 //!
-//! Redis does not undo a script that fails halfway, so a forbidden `PEXPIRE` would leave a lock without expiry. An
-//! administrator can change a user at any time, so each call checks again. The error names the command.
+//! Redis does not undo a script that fails halfway. If an ACL allowed `HSET` but not `PEXPIRE`, an acquire would leave
+//! a lock that never expires. So a script first makes sure that it may run all its commands, and otherwise fails with
+//! an error that names the command. An administrator can change an ACL at any time, so every call checks again.
 //!
-//! From Redis 7 on, a script asks `redis.acl_check_cmd` whether it may run each command on its first key. On older
-//! servers, and if a command does not exist, the script tries each command on a key that does not exist. That is its
-//! first key and the byte 255, which no name contains.
+//! From Redis 7 on, the script asks `redis.acl_check_cmd` whether it may run each command on its first key. That does
+//! not work on older servers, or if the server does not know a command. The script then really runs each command, on a
+//! key that does not exist. That key is the script's first key followed by the byte 255, which no name contains.
 
+/// The template of the check. Its placeholder `${TRIES}` stands for the commands to try.
 const CHECK: &str = include_str!("permissions.lua");
 
-/// The commands, with arguments that leave a missing key as it is. They are tried in this order.
+/// All commands that scripts use, in the order in which they are tried.
 ///
-/// `PUBLISH` and `PUBSUB` are left out, because scripts do without them. Waiters then only poll.
+/// Each row has the names of some commands, and Lua code for arguments with which they do not create the missing key.
+///
+/// `PUBLISH` and `PUBSUB` are left out, because the scripts also work without them. Waiters then only poll.
 const TRIES: [(&str, &str); 10] = [
-    // A server that is out of memory refuses these, but only until the script has tried another write. So they come
-    // first, and such a refusal ends the check.
+    // A server that is out of memory refuses the next four rows, but only until the script has tried another write. The
+    // check must not lift that protection. So these commands come first, and such a refusal ends the check.
     ("set", ", key, '1', 'XX'"),
     ("zadd", ", key, 'XX', '1', '1'"),
     ("hset", ", key, '1', '1', 'no value'"),
@@ -32,12 +36,12 @@ const TRIES: [(&str, &str); 10] = [
         "getrange lrange lrem zcount zrange zrangebyscore zremrangebyrank zremrangebyscore",
         ", key, '1', '1'",
     ),
-    // This one always writes, so a command that has already passed undoes it.
+    // `RPUSH` always creates the key. `LPOP`, which has passed the check above, removes it again.
     ("rpush", ", key, '1'"),
     ("lpop", ", key"),
 ];
 
-/// The Lua code that checks these commands, which are spelled as in an ACL rule.
+/// Returns the Lua code that checks the permissions for `commands`, which are spelled as in an ACL rule.
 pub(super) fn check_of(commands: &[String]) -> String {
     let mut tries = Vec::new();
     for (names, arguments) in TRIES {

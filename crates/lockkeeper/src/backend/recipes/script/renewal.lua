@@ -1,6 +1,9 @@
--- The common part of all renewal scripts. `first_owner` is the position of the first owner id among the arguments.
+-- The common part of all renewal scripts. Each of them renews a batch of holds.
+--
+-- The first four arguments are always the use-by, the request's timeout, the lease and the longest lease. The owner ids
+-- come last, and the parameter `first_owner` is the index of the first one in ARGV.
 
--- Checks the first four arguments. Returns the reply that refuses the request; or false, and both leases.
+-- Checks the first four arguments. Returns a reply if the request is invalid or late, or else false and both leases.
 local function check_renewal()
   local lease, longest = ARGV[3] + 0, ARGV[4] + 0
   if lease < 1 or longest < lease then
@@ -9,8 +12,9 @@ local function check_renewal()
   return is_late(ARGV[1], ARGV[2]) and {2, now}, lease, longest
 end
 
--- Renews each hold of a batch in the script's own way.
---   renew(i, owner, lease, longest)  returns true; or false and what it read, which may be the server's error
+-- Calls `renew` for each hold of a batch, and returns the script's reply, which lists the lost holds.
+--   renew(i, owner, lease, longest)  returns true if the hold was renewed; otherwise false and the value that it
+--                                    read, which may be the server's error
 local function renew_each(first_owner, renew)
   local refusal, lease, longest = check_renewal()
   if refusal then
@@ -29,8 +33,9 @@ local function renew_each(first_owner, renew)
   return reply
 end
 
--- Renews locks that expire with their key, and their grant records. It has its own loop to save a call per lock.
---   holds(key, owner)  returns whether the owner is the holder, and what it read
+-- Renews locks whose lease is the TTL of their key, and their grant records. It does not use `renew_each`, which would
+-- cost one more function call per lock.
+--   holds(key, owner)  returns whether the owner holds the lock, and the value that it read
 local function renew_locks(first_owner, holds)
   local refusal, lease, longest = check_renewal()
   if refusal then
@@ -45,7 +50,7 @@ local function renew_locks(first_owner, holds)
     local key = keys[i]
     local is_held, found = holds(key, arguments[before_owners + i])
     if is_held then
-      -- If no longer lease was ever requested, the new expiry is right whatever the current one is.
+      -- If no longer lease was ever requested, there is no longer TTL to keep, so the TTL need not be read.
       local left = lease == longest and 0 or call('PTTL', key)
       if left < lease then
         call('PEXPIREAT', key, expiry)

@@ -4,16 +4,16 @@
 -- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the signal channel
--- KEYS[5]  the yield record
+-- KEYS[5]  the yield record: says for which waiters a free object is kept (turns/record.rs)
 --
 -- ARGV[1]  the permit ids, 32 hex digits each
 -- ARGV[2]  lease in milliseconds
 -- ARGV[3]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[4]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[5]  the declared total, which is set even if too few permits are available; -1 keeps the stored one
--- ARGV[6]  the priority terms: empty to ignore priorities, "id waited" for a starving process, else 0
+-- ARGV[4]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[5]  the total number of permits, which is set even if the semaphore is busy; -1 keeps the stored total
+-- ARGV[6]  the role in priorities (turns/priority.rs): empty to ignore them, "id waited" if starving, else 0
 --
--- Reply    {0, server time}        granted; so is a retry
+-- Reply    {0, server time}        granted; a retry gets the same reply
 --          {1, server time}        the number of permits is not set
 --          {1, server time, left}  too few permits; the next expires in `left` milliseconds, or never (-1)
 --          {1, server time, left, retry}  the same; the caller has the priority, and retries in `retry` ms
@@ -45,6 +45,7 @@ elseif not available then
   return {1, now}
 end
 available = reclaim(available)
+-- A retry finds its permits already stored, so none is missing.
 local missing = 0
 for _, id in ipairs(ids) do
   if not call('ZSCORE', KEYS[2], id) then
@@ -66,14 +67,15 @@ end
 for _, id in ipairs(ids) do
   call('ZADD', KEYS[2], 'GT', now_ms + lease, id)
 end
--- Both keys expire together.
+-- The set of held permits must expire together with the counter.
 local left = call('PTTL', KEYS[1])
 if left >= 0 then
   call('PEXPIRE', KEYS[2], left)
 else
   call('PERSIST', KEYS[2])
 end
--- Only after a grant: refused waiters that declare different totals would wake each other forever.
+-- A raised total is published only after a grant. Otherwise two waiters that declare different totals would wake each
+-- other forever.
 if is_raised then
   announce(available - missing)
 end

@@ -1,6 +1,7 @@
-//! The embedded steps of the semaphore with leased permits. A permit is available again when its lease expires.
+//! The embedded steps of the semaphore with leased permits. They do the same as the Lua scripts in this folder.
 //!
-//! The owner id of a hold is its permit ids, concatenated. Redis stores them as bytes, this engine as hex digits.
+//! A permit becomes available again when its lease expires. The owner id of a hold is the concatenation of its permit
+//! ids. Redis stores each id as 16 bytes, and this model stores it as hexadecimal digits.
 
 use super::SemaphoreSteps;
 use super::permits::{add, declare, leased, operate, reclaim, remove_expired};
@@ -23,13 +24,14 @@ impl Steps for SemaphoreSteps {
             return Ok(Acquired::Busy(Busy::UNSET));
         };
         let held = leased(store, target);
+        // A retry finds its permits already stored, so none is missing.
         let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
-        let refusal = (available < missing).then(|| {
+        let busy_reply = (available < missing).then(|| {
             let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
             Busy::until(next.map(|at| store.now.until(at)))
         });
         if missing > 0
-            && let Some(busy) = check_priority(store, step, refusal)
+            && let Some(busy) = check_priority(store, step, busy_reply)
         {
             return Ok(Acquired::Busy(busy));
         }
@@ -37,12 +39,13 @@ impl Steps for SemaphoreSteps {
         for id in step.owner.permits() {
             store.add_score(&key, id.to_owned(), now.saturating_add_unsigned(step.lease), i64::max);
         }
-        // Both keys expire together.
+        // The set of held permits must expire together with the counter.
         let expiry = store.get(target.key()).and_then(|entry| entry.expiry);
         if let Some(entry) = store.get(&key) {
             entry.expiry = expiry;
         }
-        // Only after a grant: refused waiters that declare different totals would wake each other forever.
+        // A raised total is published only after a grant. Otherwise two waiters that declare different totals would
+        // wake each other forever.
         if is_raised && available > missing {
             store.publish(target.channel(), available - missing);
         }

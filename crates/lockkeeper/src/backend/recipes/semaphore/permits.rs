@@ -1,7 +1,10 @@
-//! The counter of available permits, and the operations on it that both semaphores share.
+//! The embedded operations on a semaphore's counter of available permits. The counting semaphore uses them too.
+//!
+//! Redis does not return an expired permit to the counter by itself. The next step that changes the semaphore
+//! *reclaims* such permits: it removes their ids and adds them to the counter.
 //!
 //! A step that makes permits available publishes the new count. It never publishes a number below one, because
-//! Redisson's listener fails on those.
+//! Redisson's listener fails on such a message.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +25,11 @@ fn has_expired(expiry: i64, now: Now) -> bool {
     (0..=now.milliseconds()).contains(&expiry)
 }
 
-/// Adds to the counter, which keeps its expiry, and publishes a count that has risen.
+/// Adds `permits`, which may be negative, to the counter. The counter keeps its expiry.
 ///
-/// Returns the number of receivers.
+/// If the count has risen and is positive, it is published. Returns the number of receivers.
 pub(crate) fn add(store: &mut Store<'_>, target: &Target, permits: i64) -> u64 {
-    // Not `read_counter`: permits that were just reclaimed may have taken the count beyond its limit.
+    // This avoids `read_counter`, which would reject a count that reclaimed permits have just taken beyond its limit.
     let sum = store.text(target.key()).and_then(|text| text.parse().ok()).unwrap_or(0) + permits;
     store.update(target.key(), Value::Text(sum.to_string()));
     if permits > 0 && sum > 0 {
@@ -60,7 +63,9 @@ fn count_leased(store: &mut Store<'_>, target: &Target) -> i64 {
     signed(leased(store, target).values().filter(|expiry| **expiry >= 0).count())
 }
 
-/// Sets the total without publishing it. Returns whether the semaphore was created or has grown.
+/// Sets the total number of permits, including the held ones, without publishing the new count.
+///
+/// Returns whether the semaphore was created or has grown.
 pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Result<bool, StepError> {
     let before = read_counter(store, target)?;
     let available = i64::from(total) - count_leased(store, target);
@@ -69,6 +74,7 @@ pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Res
     Ok(before.is_none_or(|before| available > before))
 }
 
+/// Performs an operation of either semaphore.
 pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
     let target = &*step.target;
     if step.action == Action::CountPermits {

@@ -1,4 +1,7 @@
-//! The script calls of the semaphore with leased permits. The counting semaphore shares its operations.
+//! Builds the script calls of the semaphore with leased permits. Each Lua file's header describes its keys and
+//! arguments.
+//!
+//! The counting semaphore uses the same scripts for its operations, such as adding or counting permits.
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;

@@ -3,8 +3,8 @@
 -- KEYS[1..n]    the leased permits: a sorted set of ids, scored by expiry in milliseconds
 --
 -- ARGV[1]       use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]       response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[3]       lease in milliseconds: the new TTL; a longer one is kept
+-- ARGV[2]       the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
+-- ARGV[3]       lease in milliseconds: the new TTL, unless more time is left
 -- ARGV[4]       the longest lease ever requested for these holds: a longer TTL is cut to it
 -- ARGV[5..n+4]  the permit ids of each hold, 32 hex digits each
 --
@@ -24,7 +24,8 @@ return renew_each(5, function(i, owner, lease, longest)
       return false, found
     end
   end
-  -- This removes nothing. After one write, a server that is out of memory allows ZADD, and a new score takes no memory.
+  -- This ZREM removes nothing, but counts as a write. A server that is out of memory would refuse ZADD as the first
+  -- write of a script, and allows it after this one. That is safe, because changing a score takes no memory.
   call('ZREM', key, '')
   for j, id in ipairs(ids) do
     local expiry = math.min(math.max(expiries[j], now_ms + lease), now_ms + longest)

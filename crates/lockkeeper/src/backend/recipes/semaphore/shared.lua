@@ -1,6 +1,8 @@
--- Functions for both semaphores. KEYS[1] is the counter, KEYS[2] the leased permits and KEYS[4] the signal channel.
+-- Functions for the scripts of both semaphores.
+--
+-- KEYS[1] is the counter of available permits, KEYS[2] the leased permits, and KEYS[4] the signal channel.
 
--- Returns the available permits without the expired ones, as `read_counter` does.
+-- Returns the stored counter, which does not include expired permits yet. The results are those of `read_counter`.
 local function read_available(name)
   return read_counter(name, name == 'semaphore')
 end
@@ -10,8 +12,8 @@ local function announce(available)
   return available > 0 and publish(KEYS[4], available) or 0
 end
 
--- Makes expired permits available again, and returns the new count. A server that is out of memory refuses the
--- first write.
+-- Makes expired permits available again, and returns the new count. INCRBY comes first, so that a server that is out of
+-- memory refuses the script before it has changed anything.
 local function reclaim(available)
   local expired = call('ZCOUNT', KEYS[2], 0, now_ms)
   if expired > 0 then
@@ -33,7 +35,8 @@ local function decode_ids(text)
   return #ids > 0 and #text == 32 * #ids and ids or nil
 end
 
--- Runs `apply` once per idempotency key, with the available permits, or nil if the semaphore does not exist.
+-- Reclaims expired permits and calls `apply`, but only once for each idempotency key. `apply` gets the number of
+-- available permits, or nil if the semaphore does not exist. Returns the script's reply.
 local function change_permits(apply)
   return idempotent(KEYS[5], function()
     local available, other = read_available(ARGV[3])

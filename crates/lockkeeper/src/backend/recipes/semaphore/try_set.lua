@@ -4,10 +4,10 @@
 -- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the signal channel
--- KEYS[5]  the stored result for this idempotency key
+-- KEYS[5]  the result of this operation, stored under its idempotency key so that a retry finds it
 --
 -- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[2]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
 -- ARGV[3]  the kind of semaphore
 -- ARGV[4]  the number of permits
 -- ARGV[5]  TTL of the semaphore in milliseconds, or empty for no expiry

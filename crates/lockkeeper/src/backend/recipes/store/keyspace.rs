@@ -1,4 +1,7 @@
-//! Keys with values and expiries, as Redis has them.
+//! The data of the in-memory model of Redis: keys with values and expiries.
+//!
+//! The embedded engine owns a [`Keyspace`], and its steps access it through a `Store`. Nothing here reads a clock. Each
+//! method is given the time of the current step.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,11 +10,12 @@ use crate::backend::recipes::stored::MAX_MODE_LEN;
 use crate::base::clock::Moment;
 use crate::base::random::HashMap;
 
-/// The time at which a step runs, on the deadline clock and as server time.
+/// The time at which a step runs, on two scales.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Now {
+    /// The reading of the engine's clock. Keys expire by this clock.
     pub(crate) at: Moment,
-    /// Microseconds since 1970.
+    /// The server time, which `TIME` would return on Redis, in microseconds since 1970.
     pub(crate) server_time: u64,
 }
 
@@ -58,7 +62,8 @@ impl Value {
         }
     }
 
-    /// The type, followed by the `mode` field if it is a hash with one. Errors report this.
+    /// The Redis type, followed by the `mode` field for a hash that has one. An error about a wrong key reports this
+    /// text.
     pub(crate) fn kind(&self) -> String {
         match self {
             Self::Text(_) => "string".to_owned(),
@@ -107,6 +112,7 @@ impl KeyEntry {
 #[derive(Default)]
 pub(crate) struct Keyspace {
     entries: HashMap<String, KeyEntry>,
+    /// The number of keys at which the expired ones are removed next.
     sweep_at: usize,
 }
 
@@ -138,7 +144,8 @@ impl Keyspace {
         self.entries.remove(key);
     }
 
-    /// Drops what has expired whenever the number of keys has doubled, so that names used once do not pile up.
+    /// Removes the expired keys whenever the number of keys has doubled, so that names that were used once do not pile
+    /// up.
     fn sweep(&mut self, now: Now) {
         if self.entries.len() >= self.sweep_at.max(MIN_KEYS_TO_SWEEP) {
             self.remove_expired(now);
@@ -150,7 +157,7 @@ impl Keyspace {
         self.sweep_at = self.entries.len() * 2;
     }
 
-    /// Every key with what it holds.
+    /// All keys with their entries, including the expired ones that are not removed yet.
     #[cfg(test)]
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &KeyEntry)> {
         self.entries.iter()

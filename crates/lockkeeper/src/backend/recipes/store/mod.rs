@@ -1,4 +1,10 @@
-//! An in-memory model of Redis, against which the objects write their embedded steps.
+//! An in-memory model of Redis, on which the objects perform their embedded steps.
+//!
+//! A [`Store`] is to an embedded step what the server is to a Lua script. It has strings, hashes, lists and sorted sets
+//! with TTLs, and it can publish messages. The engine creates one for each step, and time stands still during that
+//! step.
+//!
+//! `keyspace` holds the data, and `token` implements the fencing tokens on top of it.
 
 pub(crate) mod keyspace;
 pub(crate) mod token;
@@ -11,14 +17,19 @@ use super::stored::kind_of_found;
 use crate::backend::recipes::message::Message;
 use crate::engine::{Cause, SignalTable, StepError};
 
-/// The context of one step: the keys at one moment, and the messages to publish. All TTLs are milliseconds.
+/// The view of one step on the data: the keys at one moment, and the messages to publish. TTLs are in milliseconds.
 pub(crate) struct Store<'a> {
     keyspace: &'a mut Keyspace,
     pub(crate) now: Now,
     signals: &'a SignalTable,
-    /// Published after the keyspace is unlocked, because a subscriber may perform a step at once.
+    /// The messages that the step has published, each with its channel.
+    ///
+    /// The engine delivers them only after it has unlocked the keyspace, because a subscriber may perform a step at
+    /// once.
     pub(crate) outbox: Vec<(String, Message)>,
-    /// Whether a free lock may be reserved for some milliseconds, as the turn of readers or outside waiters.
+    /// Whether a free lock may be kept for certain waiters for some milliseconds, as in a yield or a priority.
+    ///
+    /// This is off on a manual clock, where such a turn would never end by itself.
     pub(crate) has_timed_turns: bool,
 }
 
@@ -79,7 +90,7 @@ impl<'a> Store<'a> {
         sorted
     }
 
-    /// Returns whether a key exists. Fails if it is not of this [kind](Value::kind).
+    /// Returns whether a key exists. Fails if it exists and is not of this [kind](Value::kind).
     pub(crate) fn check_kind(&mut self, key: &str, kind: &str) -> Result<bool, StepError> {
         match self.get(key).map(|entry| entry.value.kind()) {
             Some(found) if found != kind => Err(wrong_kind(&found)),

@@ -1,14 +1,22 @@
-//! Fencing tokens. They follow the server time in microseconds, and come in blocks for local hand-offs.
+//! Fencing tokens on Redis. This is the Rust model, and `script/grant.lua` does the same in the scripts.
 //!
-//! Nothing is kept for a name that is free. Instead, many names share a *clock key*, a sorted set that never expires:
+//! Each grant of a lock must have a higher token than all earlier grants of that name. A counter for each name would
+//! have to stay forever, and would restart after a data loss. So tokens follow the server time in microseconds instead.
+//! A grant can reserve a *block* of consecutive tokens, which its process uses for local hand-offs.
 //!
-//! - Its *mark* rises with every grant, to the server time or by one if that is behind. No token is below the mark, so
-//!   tokens still rise after the clock steps back. Without the key, the server time alone keeps them rising.
-//! - A block reaches beyond the mark. It must not move it, or contended names would drive all tokens ahead of the
-//!   clock. So its last token is stored under its name. Later blocks remove that entry once the mark has passed it.
+//! The time alone is not enough, because a clock can step back, and because a block reaches into the future. So many
+//! names share one *clock key*. It is a sorted set that never expires, and has two kinds of members:
 //!
-//! The mark reaches all names, so only clocks move it. A token that is ahead for a reason of its own name, such as
-//! Redisson's token, is stored like a block. Only if a quorum writes back such tokens for many names does the mark follow.
+//! - The score of the empty member is the *mark*. Every grant raises the mark to the server time, and at least by one.
+//!   No new token is below the mark, so tokens still rise after the clock has stepped back. If the key is lost, the
+//!   server time alone keeps them rising.
+//! - A name is a member while its last token is above the mark, as after a block. The score is that token, and the
+//!   name's next block starts above it. Once the mark has passed the score, a later block removes the member.
+//!
+//! The mark affects all names, so normally only clocks may move it. If a block moved it, a few contended names would
+//! drive all tokens ahead of the clock. For the same reason, a token that is ahead only for one name, for example
+//! because of Redisson's token, is stored under that name. The one exception is in [`raise`], when a quorum writes back
+//! such tokens for many names.
 
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
@@ -19,19 +27,21 @@ use crate::error::Refusal;
 /// The member of the clock key whose score is the mark. No name is empty.
 pub(crate) const MARK: &str = "";
 
-/// A block that starts ahead of the mark is cut by as much, but not below this size.
+/// The size below which a block is not cut.
 ///
-/// A grant takes more microseconds than this, so the tokens of a contended name do not outrun the clock.
+/// If a block starts ahead of the mark, its size is reduced by that lead, but not below this. A grant takes more than
+/// this many microseconds, so the tokens of a contended name do not outrun the clock.
 pub(crate) const MIN_BLOCK: u32 = 16;
 
-/// How many entries one block removes from the clock key.
+/// The maximum number of outdated names that one grant removes from the clock key.
 pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
 
-/// A token from another server moves the mark only if it leads that server's clock or the mark by at most this many
-/// microseconds.
+/// The largest lead, in microseconds, with which a token from another node of a quorum still moves the mark.
+///
+/// The lead is measured from this server's mark or from the other node's clock, whichever is later.
 pub(crate) const MAX_MARK_STEP: u64 = 1_000_000;
 
-/// Fewer names than this lead the mark after a token from another server was stored.
+/// A bound on the names that stay above the mark when a quorum writes back a token. See [`raise`].
 pub(crate) const MAX_NAMES_AHEAD: usize = 128;
 
 /// Consecutive tokens that no hold has taken yet.
@@ -39,13 +49,17 @@ pub(crate) const MAX_NAMES_AHEAD: usize = 128;
 pub(crate) struct FreeBlock {
     pub(crate) first: u64,
     pub(crate) size: u32,
-    /// The mark after this grant.
+    /// The value to which the mark rises when the block is taken.
     mark: u64,
 }
 
-/// Grants a block of tokens. The caller writes the hold, with the record if that belongs into its hash.
+/// Grants a block of tokens for an acquire, and returns the grant record.
 ///
-/// The current holder gets its block again. If its record was lost, it gets new tokens that are not recorded.
+/// If the record has a key of its own, this function stores it. Otherwise the caller must write it into the lock's
+/// hash.
+///
+/// `is_holder` means that the acquire is a retry by the current holder, which gets the same block again. If the
+/// holder's record was lost, it gets new tokens, which are not recorded.
 pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<GrantRecord, StepError> {
     let target = &*step.target;
     if is_holder && let Some(known) = known_grant(store, target, &step.owner) {
@@ -64,7 +78,9 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
     Ok(record)
 }
 
-/// Finds the next block of up to `size` tokens, above all earlier ones and Redisson's token. Writes nothing.
+/// Finds the next block of up to `size` tokens, without writing anything.
+///
+/// The block is above all earlier tokens of the name, and above Redisson's token.
 pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<FreeBlock, StepError> {
     let now = store.now.server_time;
     let mark = token_after(store, target, MARK)?.max(now);
@@ -78,7 +94,7 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
     Ok(FreeBlock { first, size, mark })
 }
 
-/// Takes a block, so that all later tokens of its name are higher. Redisson's token is raised if it exists.
+/// Records a block as used, so that all later tokens of its name are higher. Redisson's token is raised if it exists.
 pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBlock) -> GrantRecord {
     let (clock, mark) = (target.clock_key(), signed(block.mark));
     let record = GrantRecord {
@@ -97,7 +113,7 @@ pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBloc
     record
 }
 
-/// Removes names from the clock key whose tokens the mark has passed.
+/// Removes the names from the clock key whose last token is below the mark.
 fn prune_clock(store: &mut Store<'_>, clock: &str) {
     let Some(&mark) = store.scores(clock).and_then(|scores| scores.get(MARK)) else {
         return;
@@ -136,10 +152,15 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
     }
 }
 
-/// Adopts the token that a quorum has granted to `owner`, which must be the holder here.
+/// Adopts the token that a quorum has chosen for the hold of `owner`, so that this node's later tokens are higher.
 ///
-/// A token that follows a clock moves the mark, because an entry for each name would pile up on the slower servers.
-/// So would the entries for the tokens of a server whose mark leads its clock, which [`MAX_NAMES_AHEAD`] prevents.
+/// `owner` must hold the lock on this node. `granted_at` is the time of the node that granted the token.
+///
+/// Usually the token is only slightly ahead, or comes from a node with a faster clock. It then raises the mark. If it
+/// was stored under its name instead, a node with a slower clock would collect a member for every name.
+///
+/// A token with a larger lead is stored under its name. Such members could pile up too, if the mark of another node is
+/// far ahead of that node's clock. So the mark then rises until fewer than [`MAX_NAMES_AHEAD`] names are above it.
 pub(crate) fn raise(
     store: &mut Store<'_>,
     target: &Target,

@@ -1,4 +1,12 @@
-//! Turns for waiters that a release cannot hand the object to. For a short time, the free object is refused to others.
+//! Turns, which keep waiters from starving if a release cannot hand the object off to them.
+//!
+//! During a turn, the object is free but kept for certain waiters, and the other waiters get a busy reply. There are
+//! two kinds of turns:
+//!
+//! - [`yielding`] keeps a contended mutex free for clients that are not in its queue, such as Redisson.
+//! - [`priority`] keeps an object free for one process that has long been losing the race after each release.
+//!
+//! Both store their state in one key, which [`record`] reads and writes. Each module has a Lua file that does the same.
 
 pub(super) mod priority;
 pub(super) mod record;

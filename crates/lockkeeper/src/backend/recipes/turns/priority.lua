@@ -1,6 +1,9 @@
--- The priority of a starving process, which priority.rs explains. `key` is the yield record.
+-- The priority: a free object is kept for a moment for a process that has long been losing the race for it.
+--
+-- priority.rs explains the rules. `key` is always the yield record, in which the priority is stored.
 
--- Records or renews the priority of a process, and returns whether it has it.
+-- Records or renews the priority of the process `id`, which has waited for `waited` milliseconds. Returns whether the
+-- process has the priority. It does not get it if another has waited longer, or if a turn has already started.
 local function claim_priority(key, id, waited)
   local record, since = read_yield(key), math.max(now - waited * 1000, 0)
   local other = record.priority
@@ -11,7 +14,8 @@ local function claim_priority(key, id, waited)
   return extend_yield(key, record, ${PRIORITY_TTL})
 end
 
--- Returns the milliseconds for which the free object is kept for another process. Ends the priority of `id`.
+-- Returns the milliseconds for which the free object is kept for another process, and starts that turn if necessary. If
+-- the caller, `id`, has the priority itself, the priority ends.
 local function turn_left(key, id)
   local record = read_yield(key)
   local priority = record.priority
@@ -33,8 +37,9 @@ local function turn_left(key, id)
   return priority.turn_ends > now and math.ceil((priority.turn_ends - now) / 1000)
 end
 
--- Takes and returns the results of `check` in `grant`. `terms` is empty if the caller ignores priorities, "id waited"
--- if it starves, and otherwise 0.
+-- Applies the priority to an acquire. `refusal` and `is_holder` are the results of the earlier checks, as `grant`
+-- expects them from `check`, and the function returns them updated. `terms` is empty if the caller ignores priorities,
+-- "id waited" if its process is starving, and 0 for any other waiter.
 local function check_priority(key, terms, refusal, is_holder)
   if terms == '' or is_holder then
     return refusal, is_holder

@@ -1,34 +1,41 @@
-//! The priority: how a process that keeps losing the race after a release is served where the server has no queue.
+//! The priority, which keeps a slow process from starving on an object that has no queue on the server.
 //!
-//! Without a queue, a release wakes all waiters, and the one nearest to the server always wins. So a [`Starving`]
-//! process writes itself into the yield record, unless an older one is there. The first other waiter that finds the
-//! object free then starts a short *turn*, in which only that process is granted.
+//! Without a queue, a release wakes all waiters, and the one nearest to the server wins every time. So a process that
+//! has been losing for a while ([`Starving`]) claims the priority:
 //!
-//! A process that has died or given up lets its turn pass. The record then stays until it expires, and admits no
-//! successor. That limits the time for which the object is left unused to an eighth.
+//! 1. When its acquire finds the object busy, it is written into the yield record, unless a process that has waited
+//!    longer is there already.
+//! 2. After the release, the first other waiter that finds the object free starts a short *turn*. Until the turn ends,
+//!    all other waiters get a busy reply.
+//! 3. The starving process acquires the object, which ends its priority.
+//!
+//! If that process has died or given up, its turn passes unused. The priority then stays in the record until it
+//! expires, and no other process can claim it meanwhile. So unused turns take at most an eighth of the time.
 
 use super::record::{PRIORITY_TTL, Priority, TURN_US, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::Store;
 use crate::engine::{Acquire, Busy, FAIR_MUTEX, Starving};
 
-/// How often the process with the priority retries, which renews it, in milliseconds.
+/// How often the process with the priority retries, in milliseconds. Each retry renews the priority.
 const PRIORITY_POLL_INTERVAL: u64 = 1_000;
 
 pub(crate) const PRIORITY_LUA: LuaLibrary = library!("priority.lua", PRIORITY_POLL_INTERVAL);
 
-/// What a caller has to do with priorities.
+/// How a caller takes part in priorities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PriorityRole {
-    /// A caller that does not wait for signals has no share in the race.
+    /// The caller ignores priorities. It does not wait for signals, so it is not in the race after a release.
     Outside,
+    /// The caller respects the turn of another process.
     Waiting,
+    /// The caller respects the turn of another process, and claims the priority for its own.
     Starving(Starving),
 }
 
 fn role_of(step: &Acquire) -> PriorityRole {
     match step.starving {
-        // The fair mutex has its own queue, and its script knows no priority.
+        // The fair mutex has its own queue, and its script does not implement priorities.
         _ if step.target.spec == &FAIR_MUTEX => PriorityRole::Outside,
         _ if step.queue_entry().is_some() => PriorityRole::Waiting,
         Some(starving) => PriorityRole::Starving(starving),
@@ -37,7 +44,7 @@ fn role_of(step: &Acquire) -> PriorityRole {
     }
 }
 
-/// The argument `terms` of `check_priority`.
+/// Encodes the caller's role as the script argument that `check_priority` in `priority.lua` calls `terms`.
 #[cfg(feature = "redis")]
 pub(crate) fn priority_terms(step: &Acquire) -> String {
     match role_of(step) {
@@ -47,17 +54,19 @@ pub(crate) fn priority_terms(step: &Acquire) -> String {
     }
 }
 
-/// Takes and returns the refusal of a caller that is not the holder.
+/// Applies the priority to an acquire by a caller that is not the holder.
 ///
-/// A free object is refused during the turn of another process. A starving caller that was refused claims the priority.
-pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, refusal: Option<Busy>) -> Option<Busy> {
+/// `busy_reply` is the result of the earlier checks, and `None` if they would grant the object. The function returns
+/// the updated result. A free object is reported as busy during the turn of another process. A starving caller that
+/// finds the object busy claims the priority.
+pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, busy_reply: Option<Busy>) -> Option<Busy> {
     let starving = match role_of(step) {
-        _ if !store.has_timed_turns => return refusal,
-        PriorityRole::Outside => return refusal,
+        _ if !store.has_timed_turns => return busy_reply,
+        PriorityRole::Outside => return busy_reply,
         PriorityRole::Waiting => None,
         PriorityRole::Starving(starving) => Some(starving),
     };
-    match refusal {
+    match busy_reply {
         Some(busy) if starving.is_some_and(|starving| claim(store, step, starving)) => Some(Busy {
             retry_after: Some(PRIORITY_POLL_INTERVAL),
             ..busy
@@ -67,7 +76,7 @@ pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, refusal: Opt
     }
 }
 
-/// Records or renews the priority of a process, and returns whether it has it.
+/// Records or renews the priority of a starving process. Returns whether that process now has the priority.
 fn claim(store: &mut Store<'_>, step: &Acquire, starving: Starving) -> bool {
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let (id, since) = (u64::from(starving.id), now.saturating_sub(starving.waited * 1_000));
@@ -85,7 +94,9 @@ fn claim(store: &mut Store<'_>, step: &Acquire, starving: Starving) -> bool {
     is_first
 }
 
-/// The milliseconds for which the free object is kept for another process. Ends the caller's own priority.
+/// Returns the milliseconds for which the free object is kept for another process, and starts that turn if necessary.
+///
+/// If the caller has the priority itself, the priority ends, and the result is `None`.
 fn turn_left(store: &mut Store<'_>, step: &Acquire, starving: Option<Starving>) -> Option<u64> {
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let mut priority = record.priority.take()?;

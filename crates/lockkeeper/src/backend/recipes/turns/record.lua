@@ -1,4 +1,6 @@
--- The yield record at `key`, which record.rs explains.
+-- Reads and writes the yield record, which says for which waiters a free object is kept.
+--
+-- `key` is always the key of that record, and record.rs explains its fields.
 
 -- Returns the yield record. It is empty if there is none, or if it was written before the server's clock stepped back.
 local function parse_yield(key)
@@ -15,7 +17,7 @@ local function parse_yield(key)
   return record
 end
 
--- A script has one yield record, and reads it once.
+-- The cached record. A script uses only one yield record, and reads it only once.
 local yield_record = nil
 
 -- Returns the yield record, which the caller may change if it then writes it.
@@ -24,7 +26,8 @@ local function read_yield(key)
   return yield_record
 end
 
--- Writes the yield record for `ttl` milliseconds, or for as long as its priority lasts. Returns whether that worked.
+-- Writes the yield record with a TTL of `ttl` milliseconds, or until its priority expires if that is later. Returns
+-- whether the write succeeded.
 local function write_yield(key, record, ttl)
   local text, priority = integer(record.ends) .. ' ' .. integer(record.polled), record.priority
   if priority then

@@ -1,13 +1,19 @@
-//! The yield record, which says for whom a free object is kept. Yields and priorities share it.
+//! The yield record: the key that says for which waiters a free object is kept.
+//!
+//! It stores the state of both kinds of turns, the yield (`yielding.rs`) and the priority (`priority.rs`). Its value is
+//! the string `<ends> <polled>`. While a process has the priority, `<id> <since> <expires> <turn_ends>` follows.
+//! `record.lua` reads and writes the same format on Redis.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::Store;
 use crate::engine::{MAX_YIELD_US, Target};
 
-/// The longest time for which one poll counts as waiting, in milliseconds.
+/// The longest time for which a polling client counts as waiting after one request, in milliseconds.
 pub(super) const MAX_POLLS_FOR: u64 = 60_000;
 
-/// The length of a turn in microseconds. It covers a round trip to another continent.
+/// How long a free object is kept for the process with the priority, in microseconds.
+///
+/// It covers a round trip to another continent.
 pub(super) const TURN_US: u64 = 250_000;
 
 /// How long a priority lasts after the last request of its process, or after the start of its turn, in milliseconds.
@@ -18,15 +24,18 @@ pub(crate) const RECORD_LUA: LuaLibrary = library!("record.lua", MAX_YIELD_US, M
 /// The yield record. All times are microseconds of server time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct YieldRecord {
-    /// When the last yield ends.
+    /// When the latest yield ends or has ended. 0 if there was none.
     pub(super) ends: u64,
-    /// Until when a poller waits.
+    /// Until when a client that polls counts as waiting.
     pub(super) polled: u64,
     pub(super) priority: Option<Priority>,
 }
 
 impl YieldRecord {
-    /// The record is empty if there is none, or if it was written before the server's clock stepped back.
+    /// Reads the record. The result is empty if the key is missing or invalid.
+    ///
+    /// A time that is too far in the future was written before the server's clock stepped back. Such a record counts as
+    /// empty too, or it would keep the object from its waiters for too long.
     pub(super) fn read(store: &mut Store<'_>, target: &Target) -> Self {
         let now = store.now.server_time;
         let text = store.text(target.yield_key()).map_or("", |text| text);
@@ -49,7 +58,7 @@ impl YieldRecord {
         Self { ends, polled, priority }
     }
 
-    /// Writes the record for `ttl` milliseconds, or for as long as its priority lasts.
+    /// Writes the record with a TTL of `ttl` milliseconds, or until its priority expires if that is later.
     pub(super) fn write(&self, store: &mut Store<'_>, target: &Target, mut ttl: u64) {
         let mut text = format!("{} {}", self.ends, self.polled);
         if let Some(Priority {
@@ -75,16 +84,17 @@ impl YieldRecord {
 /// The priority of one process. All times are microseconds of server time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Priority {
+    /// The random number by which the process identifies itself.
     pub(super) id: u64,
-    /// When the process was first refused.
+    /// When the process first found the object busy.
     pub(super) since: u64,
     pub(super) expires: u64,
-    /// 0 until the turn has started.
+    /// When the turn of the process ends. 0 until the turn has started.
     pub(super) turn_ends: u64,
 }
 
 impl Priority {
-    /// Whether it has neither expired, nor was written before the server's clock stepped back.
+    /// Whether the priority is valid: it has not expired, and was not written before the server's clock stepped back.
     const fn is_current(&self, now: u64) -> bool {
         now < self.expires && self.expires <= now + PRIORITY_TTL * 1_000 && self.turn_ends <= now + TURN_US
     }

@@ -1,4 +1,7 @@
--- The yield to outside waiters in both layouts, which yielding.rs explains. `key` is the yield record.
+-- The yield: now and then, a release leaves a contended mutex free for clients that are not in its queue.
+--
+-- The mutexes of both layouts use these functions, and yielding.rs explains the rules. `key` is always the yield
+-- record.
 
 -- Returns the milliseconds left of the current yield, if there is one.
 local function yield_left(key)
@@ -6,8 +9,9 @@ local function yield_left(key)
   return ends > now and math.ceil((ends - now) / 1000)
 end
 
--- Takes and returns the results of `check` in `grant`. Refuses a free lock during a yield if the caller `yields`, and
--- records that a caller who met a holder polls for `ttl` milliseconds.
+-- Applies the yield to an acquire. `refusal` and `is_holder` are the results of the earlier checks, as `grant` expects
+-- them from `check`, and the function returns them updated. During a yield, a free lock is reported as busy if `yields`
+-- is '1'. If the lock is held, the caller is recorded as polling for `ttl` milliseconds.
 local function check_yield(key, yields, ttl, refusal, is_holder)
   if not refusal and not is_holder and yields == '1' then
     local left = yield_left(key)
@@ -28,12 +32,12 @@ local function start_yield(key, head_since)
   local ttl = head_since and ${QUEUE_TTL} or math.ceil((record.polled - now) / 1000)
   if ttl < 1 then
     if not record.priority then
-      -- The users of both layouts may delete a key in this way.
+      -- PEXPIRE deletes the record. Unlike DEL or UNLINK, it is a command that the scripts of both layouts need anyway.
       pcall('PEXPIRE', key, '0')
     end
     return nil
   end
-  -- The first release only starts the count.
+  -- The first release under contention does not yield. It only records the time from which the next yield is computed.
   local length = 0
   if record.ends > 0 then
     length = math.min(math.floor((now - record.ends) / ${YIELD_RATIO}), ${MAX_YIELD_US})

@@ -1,11 +1,14 @@
-//! The yield: how a contended mutex gives a turn to the clients that it cannot hand off to or wake.
+//! The yield, by which a contended mutex gives a turn to clients that it cannot hand off to or wake.
 //!
-//! These *outside waiters* are Redisson, spin locks, and loops of `SET NX` or `try_lock`. Most leave no
-//! trace, so the server does not look for them. Instead, while any client is known to wait, a release now and then
-//! leaves the lock free for an eighth of the time since the last yield. Lockkeeper's own waiters are refused meanwhile,
-//! unless they poll. If there is a queue, the next yield comes after all entries made before the end of this one.
+//! Among Lockkeeper's waiters, a contended mutex is handed off or acquired again at once, so it is hardly ever free.
+//! But some clients can acquire only a free lock: Redisson, spin locks, and loops of `SET NX` or `try_lock`. These
+//! *outside waiters* would starve. Most of them leave no trace on the server, so the scripts cannot look for them.
 //!
-//! A client is known to wait if it has a queue entry, or if it has just polled and said so.
+//! Instead, while any client is known to wait, a release now and then *yields*: it leaves the lock free for an eighth
+//! of the time since the last yield. During the yield, Lockkeeper's own waiters get a busy reply, unless they poll.
+//!
+//! A client is known to wait if it has a queue entry, or if its recent acquire said that it polls. If there is a queue,
+//! the next yield comes only after all entries that were made before the end of the last one have been served.
 
 use super::record::{MAX_POLLS_FOR, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
@@ -15,7 +18,7 @@ use crate::engine::{Acquire, MAX_YIELD_US, Target};
 /// The shortest yield. A client on the same network can react to a message within this time.
 const MIN_YIELD_US: u64 = 5_000;
 
-/// The time between two yields is this many times as long as the second of them.
+/// A yield lasts for the time since the previous yield, divided by this number.
 const YIELD_RATIO: u64 = 8;
 
 /// TTL of the queue and of its yield record in milliseconds. It is longer than the time between two polls of a waiter.
@@ -23,7 +26,10 @@ pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
 pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, YIELD_RATIO, QUEUE_TTL);
 
-/// Whether an acquire is refused during a yield, and for how many milliseconds its caller then counts as polling.
+/// Returns how an acquire takes part in yields.
+///
+/// The first value says whether the caller gets a busy reply during a yield. The second says for how many milliseconds
+/// the caller counts as polling after it has found the lock held.
 pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
     if step.queue_entry().is_some() {
         (true, 0)
@@ -42,12 +48,12 @@ pub(crate) fn time_left(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     (left > 0).then(|| left.div_ceil(1_000))
 }
 
-/// The milliseconds for which a yield keeps this caller from the free lock.
-pub(crate) fn refusal(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
+/// The milliseconds for which a yield keeps this caller from acquiring the free lock. `None` if it may acquire now.
+pub(crate) fn blocks_for(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
     time_left(store, &step.target).filter(|_| yield_terms(step).0)
 }
 
-/// Records that a refused caller polls, if it does.
+/// Records that a caller which has found the lock held will poll for it. Does nothing for other callers.
 pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
     if let (_, ttl @ 1..) = yield_terms(step) {
         let mut record = YieldRecord::read(store, &step.target);
@@ -56,9 +62,10 @@ pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
     }
 }
 
-/// Starts a yield at a release if one is due, and returns its length in milliseconds.
+/// Starts a yield if one is due, and returns its length in milliseconds. A release calls this.
 ///
-/// `head_since` is the arrival time of the head of the queue, if there is one.
+/// `head_since` is the arrival time of the first entry in the queue, if there is one. If no client is known to wait,
+/// the yield record is deleted, unless it has a priority.
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, target));
     let YieldRecord { ends, polled, .. } = record;
@@ -69,7 +76,8 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
         }
         return None;
     }
-    // The first release only starts the count.
+    // The first release under contention does not yield. It only records the time from which the next yield is
+    // computed.
     let mut length = 0;
     if ends > 0 {
         length = (now.saturating_sub(ends) / YIELD_RATIO).min(MAX_YIELD_US);

@@ -1,4 +1,8 @@
-//! The slot map of a cluster, and the redirects that correct it.
+//! The slot map of a Redis Cluster, and the redirects that correct it.
+//!
+//! The slot map says which master serves each slot. The client reads it with `CLUSTER SLOTS`. When the map is out of
+//! date, a node replies with a `MOVED` or `ASK` error that names the right node. This file parses both, and `shards.rs`
+//! acts on them.
 
 use redis::{Value, cmd};
 
@@ -8,7 +12,7 @@ use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
-/// First slot, last slot and their master.
+/// A range of slots: the first slot, the last slot, and the master that serves them.
 type SlotRange = (u16, u16, HostAndPort);
 
 /// The slot ranges as one node reported them, in ascending order.
@@ -16,7 +20,7 @@ type SlotRange = (u16, u16, HostAndPort);
 pub(crate) struct SlotMap(Vec<SlotRange>);
 
 impl SlotMap {
-    /// Asks a node for its map, without a keeper.
+    /// Reads the map from one node, on a connection of its own. This is for tools that have no keeper.
     pub(crate) async fn read(node: &RedisConfig) -> Result<Self, Error> {
         let reply = AdminConnection::open(node)
             .await?
@@ -69,6 +73,7 @@ impl SlotMap {
     }
 }
 
+/// Parses one range. A node may report an empty or unknown host, which then stands for the host of `source`.
 fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
     let [first, last, master] = range.as_sequence()?.first_chunk()?;
     let [host, port] = master.as_sequence()?.first_chunk()?;
@@ -78,7 +83,7 @@ fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
     Some((as_u16(first)?, as_u16(last)?, address))
 }
 
-/// The host of a node. It replaces unknown hosts in that node's replies.
+/// The host of a node. It is used where a reply of that node leaves out a host.
 pub(super) fn host_of(node: &RedisConfig) -> &str {
     node.host_and_port().map_or("", |(host, _)| host)
 }
@@ -88,7 +93,7 @@ pub(super) fn host_of(node: &RedisConfig) -> &str {
 pub(super) enum Redirect {
     /// The slot has a new master.
     Moved { slot: u16, to: HostAndPort },
-    /// The slot is migrating, and only this request is redirected.
+    /// The slot is being migrated to this node. Only this one request goes there, and the map stays as it is.
     Ask(HostAndPort),
 }
 

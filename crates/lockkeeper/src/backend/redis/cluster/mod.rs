@@ -1,7 +1,12 @@
-//! The cluster engine: each name lives on the master that owns its slot.
+//! The engine for a Redis Cluster.
 //!
-//! [`map`] assigns slots to masters, and [`shards`] keeps a Redis engine for each master. [`signals`] subscribes on the
-//! master of a channel's slot. A step follows a bounded number of redirects within its time limit.
+//! All keys of an object are in the slot of its name, so each step runs on the one master that serves that slot. This
+//! engine only routes. It finds that master, and passes the step to an ordinary Redis engine for it. If the node
+//! replies with a redirect, the step is sent again to the node that it names, within the same timeout.
+//!
+//! - [`map`] is the slot map, which says which master serves each slot.
+//! - [`shards`] keeps that map up to date, and has the Redis engine of each master.
+//! - [`signals`] subscribes to each channel on the master of the channel's slot.
 
 pub(crate) mod map;
 mod shards;
@@ -36,7 +41,7 @@ use crate::error::{Effect, Error, Refusal};
 /// How many redirects one step follows.
 const MAX_REDIRECTS: u32 = 8;
 
-/// Keeps the state on a cluster.
+/// The engine that stores the objects on a Redis Cluster.
 pub(crate) struct ClusterEngine {
     shards: Arc<Shards>,
     signals: Arc<SignalTable>,
@@ -70,7 +75,8 @@ fn in_slot(
     Box::pin(async move {
         let until = Instant::now() + timeout;
         let mut engine = shards.master_of(slot, until).await?;
-        // A hedge can be redirected after the first request has run.
+        // The engine may send a step on two connections (see `hedging.rs`). The second request can be redirected
+        // although the first has run, so the final result must allow for that.
         let mut may_have_run = false;
         let result = 'redirects: {
             for _ in 0..MAX_REDIRECTS {
@@ -89,7 +95,9 @@ fn in_slot(
     })
 }
 
-/// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.
+/// Picks one error from the results of a batch of renewals, preferably a redirect.
+///
+/// All holds of a batch are in one slot, so a redirect for one of them applies to the whole batch.
 fn renewal_error(answer: &Answer) -> Option<&StepError> {
     let Reply::Renewed(results) = &answer.reply else {
         return None;
@@ -102,7 +110,10 @@ fn not_ready(detail: String) -> StepError {
     StepError::refused(Refusal::NotReady, detail)
 }
 
-/// A record lives on the master of its own slot. A process may be connected to any master.
+/// Performs a request about process records.
+///
+/// A record is stored on the master of its own key's slot. The list of connected processes is merged from all masters,
+/// because a process may be connected to any of them.
 async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Duration) -> Result<ProcessList, StepError> {
     let shards = &*shards;
     let until = Instant::now() + timeout;
@@ -142,7 +153,7 @@ impl Engine for ClusterEngine {
         Box::pin(on_any_runtime(&self.shards.keeper, work))
     }
 
-    /// Scans the masters in turn.
+    /// Scans the masters one after another.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
@@ -172,7 +183,7 @@ impl Engine for ClusterEngine {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    /// One batch of renewals per slot, since a script cannot span slots anyway.
+    /// Puts each slot into a renewal group of its own, because one script cannot use keys of different slots.
     fn support(&self, target: &Target) -> Support {
         Support {
             hands_off_remotely: self.shards.template.hands_off(),

@@ -1,4 +1,8 @@
-//! The masters of a cluster: one engine for each, and an up-to-date slot map.
+//! Keeps a Redis engine for each master of a cluster, and the slot map that says which one to use.
+//!
+//! The first map comes from the *seeds*, the nodes that the URL lists. After that, a background task reads the map
+//! again whenever a request suggests that it is out of date: after a `MOVED` error, or when a master fails. A failover
+//! takes some seconds, so the task then keeps polling for a while.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -24,20 +28,22 @@ use crate::base::task;
 use crate::engine::{Cause, Engine, StepError};
 use crate::error::Refusal;
 
-/// How long the slot map is polled after a failure, since a failover takes time.
+/// How long the slot map is polled after a refresh was requested, since a failover takes time.
 const MAP_POLL_DURATION: Duration = Duration::from_secs(10);
 
-/// The pause between two of these polls, and between two checks whether the engine was dropped.
+/// The pause between two polls of the slot map. The idle task also checks this often whether the engine was dropped.
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long one node may take to return the slot map.
 pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The masters of a cluster, and the routing of slots to them.
 pub(super) struct Shards {
     /// The configuration of every node, apart from its address.
     pub(super) template: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) keeper: Handle,
+    /// Notified when a connection to any master breaks.
     pub(super) disconnections: Arc<Notify>,
     seeds: Vec<HostAndPort>,
     /// Whether the cluster has sharded pub/sub. It is set before the first slot map.
@@ -49,9 +55,10 @@ pub(super) struct Shards {
     refresh_wanted: Notify,
 }
 
-/// How a request reaches its slot.
+/// The way to a slot. Each route has a Redis engine of its own.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum SlotRoute {
+    /// The slot is served by this master.
     Master(HostAndPort),
     /// The slot is migrating to this node, so each request is preceded by `ASKING`.
     Importing(HostAndPort),
@@ -60,7 +67,7 @@ enum SlotRoute {
 #[derive(Default)]
 struct RoutingTable {
     map: SlotMap,
-    /// The engines that read the first slot map. Empty once there is one.
+    /// The engines of the seeds, which are used to read the first slot map. Empty once there is a map.
     seed_engines: Vec<Arc<RedisEngine>>,
     engines: HashMap<SlotRoute, Arc<RedisEngine>>,
     /// The round trips of engines that have been removed.
@@ -104,11 +111,12 @@ impl Shards {
                         self.install(map);
                         return Ok(());
                     }
-                    // The caller's own step has not been sent.
+                    // Only the query for the map has failed. The caller's own step was not sent, so it had no effect.
                     Err(error) => errors.push(StepError::none(error.cause)),
                 }
             }
-            // A refusal, such as that of a wrong password, explains more than a seed that is down.
+            // Report an error reply if there is one. A wrong password, for example, explains more than a seed that is
+            // down.
             let most_telling = errors.into_iter().min_by_key(StepError::is_unanswered);
             most_telling.map_or(Ok(()), Err)
         })
@@ -124,7 +132,7 @@ impl Shards {
         self.generation.subscribe()
     }
 
-    /// The engine of a slot's master. If the slot has none, refreshes the map and waits for one.
+    /// Returns the engine of a slot's master. If no master is known, refreshes the map and waits for one until `until`.
     pub(super) async fn master_of(&self, slot: u16, until: Instant) -> Result<Arc<RedisEngine>, StepError> {
         let mut changes = self.changes();
         loop {
@@ -148,7 +156,7 @@ impl Shards {
         Some(self.master_at(address))
     }
 
-    /// A hash of the address of a slot's master, or 0 if it has none.
+    /// Identifies the master of a slot by a hash of its address. Returns 0 if the slot has no known master.
     pub(super) fn master_id(&self, slot: u16) -> u64 {
         let hash = |address| BuildHasherDefault::<DefaultHasher>::new().hash_one(address);
         self.read().map.master_of(slot).map_or(0, hash)
@@ -190,7 +198,9 @@ impl Shards {
         RedisEngine::on(server, self.keeper.clone())
     }
 
-    /// The engine to which a `MOVED` or `ASK` error redirects. Errors that suggest a stale map trigger a refresh.
+    /// Handles the error of a request to `from`. For `MOVED` or `ASK`, returns the engine to which the request must go.
+    ///
+    /// Any error that suggests an outdated slot map also triggers a refresh in the background.
     pub(super) fn redirect(&self, from: &RedisEngine, cause: &Cause) -> Option<Arc<RedisEngine>> {
         match cause {
             Cause::Refused(Refusal::Slot, detail) => match Redirect::parse(detail, host_of(&from.server.config))? {
@@ -202,7 +212,7 @@ impl Shards {
                 }
                 Redirect::Ask(to) => Some(self.engine(SlotRoute::Importing(to))),
             },
-            // A replica may have replaced this node.
+            // The node may have failed, and one of its replicas may be the master now.
             Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Refused(Refusal::ReadOnly | Refusal::NotReady, _) => {
                 self.refresh_wanted.notify_one();
                 None
@@ -211,7 +221,7 @@ impl Shards {
         }
     }
 
-    /// Installs a slot map, and keeps only the engines of its masters.
+    /// Replaces the slot map, and drops the engines of all nodes that are not masters in the new map.
     fn install(&self, map: SlotMap) {
         let routes: Vec<_> = map.masters().into_iter().map(SlotRoute::Master).collect();
         let mut table = self.write();
@@ -265,7 +275,7 @@ async fn read_map(engine: &RedisEngine, until: Instant) -> Result<SlotMap, StepE
 /// Returns the slot map, and whether the seed has sharded pub/sub.
 async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, bool), StepError> {
     let map = read_map(seed, until).await?;
-    // A server with sharded pub/sub accepts this command without channels.
+    // This tests for sharded pub/sub. Only a server that has it accepts the command.
     match seed.ask(cmd("PUBSUB").arg("SHARDNUMSUB"), until).await {
         Err(error) if error.is_transient() => Err(error),
         reply => Ok((map, reply.is_ok())),

@@ -1,4 +1,8 @@
-//! Subscribes to each channel on the master of its slot, and follows the slot when it moves.
+//! Subscriptions on a cluster.
+//!
+//! Each channel is subscribed on the master of its slot, and that master can change. So waiters do not subscribe there
+//! directly. They get a channel of the cluster engine, and one task for each channel relays the messages of the current
+//! master to it. When the slot moves, the task subscribes on the new master.
 
 use std::sync::{Arc, Weak};
 
@@ -6,7 +10,7 @@ use super::shards::Shards;
 use crate::backend::redis::slot::slot_of;
 use crate::engine::Channel;
 
-/// Relays the signals of the slot's current master to `channel`.
+/// Relays the signals from the current master of the channel's slot to `channel`, until the task is aborted.
 pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
     let slot = slot_of(channel.name());
     let current_master = || shards.upgrade()?.known_master(slot);
@@ -28,7 +32,8 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
                 break;
             }
             seen = source.count();
-            // Of several messages that arrived together, waiters need only the last one and whether any was 0.
+            // Several messages may have arrived since the last round. Waiters need only the last one, and whether any
+            // of them was 0, which for example opens a latch.
             let (zeros, messages, last) = (source.zeros(), source.messages(), source.last_message());
             if zeros != zeros_seen {
                 channel.message(Some(0));

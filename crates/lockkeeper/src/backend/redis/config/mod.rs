@@ -1,6 +1,9 @@
-//! The configuration of the Redis engine.
+//! The configuration of the Redis engines.
 //!
-//! [`url`] reads it from a URL, and [`scrub`] removes its users from error messages.
+//! A [`Deployment`] is what a URL describes: one server, a cluster or a quorum. It has a [`RedisConfig`] for each
+//! server that the URL names. In this folder, *the driver* is the `redis` crate.
+//!
+//! [`url`] reads the configuration from a URL, and [`scrub`] removes its user names from error messages.
 
 mod scrub;
 #[cfg(test)]
@@ -22,8 +25,9 @@ use crate::connect::{ConnectOptions, authority};
 pub(crate) enum Deployment {
     /// One server, or a master behind sentinels.
     One(Box<RedisConfig>),
-    /// Some nodes of a cluster, which report the others.
+    /// The seeds of a cluster: some of its nodes, from which the client learns the others.
     Cluster(Vec<RedisConfig>),
+    /// Several independent masters, of which a majority decides.
     Quorum(QuorumConfig),
 }
 
@@ -36,7 +40,7 @@ impl Deployment {
         }
     }
 
-    /// What the keeper puts before each name.
+    /// The prefix that the keeper puts before each name.
     pub(crate) fn prefix(&mut self) -> Prefix {
         self.nodes()[0].prefix.clone()
     }
@@ -46,7 +50,9 @@ impl Deployment {
 #[derive(Debug)]
 pub(crate) struct QuorumConfig {
     pub(crate) nodes: Vec<RedisConfig>,
-    /// How long a restarted node is excluded from grants. The engine raises it to the longest lease requested.
+    /// How long the grants of a restarted node do not count, because it may have lost locks.
+    ///
+    /// The engine raises this to the longest lease that it has requested.
     pub(crate) quarantine: Duration,
 }
 
@@ -68,18 +74,20 @@ impl SentinelConfig {
 /// The address and settings of one Redis or Valkey server.
 #[derive(Clone)]
 pub(crate) struct RedisConfig {
-    /// The address, which is a placeholder if there are sentinels. The driver's login in it is not used.
+    /// The server's address. Behind sentinels it is only a placeholder.
+    ///
+    /// This type of the driver also has a login, which is not used. The login comes from `options`.
     pub(super) info: ConnectionInfo,
     pub(crate) database: i64,
-    /// The same for all nodes of a deployment.
+    /// The prefix of all names. It is the same for all nodes of a deployment.
     pub(crate) prefix: Prefix,
     sentinels: Option<SentinelConfig>,
     pub(crate) options: ConnectOptions,
-    /// The keeper that uses this configuration.
+    /// The id of the keeper that uses this configuration.
     pub(crate) process: ProcessId,
-    /// Set for a node of a quorum: how long its votes are ignored after a restart.
+    /// Set if the server is a node of a quorum: how long its grants do not count after a restart.
     pub(crate) quorum_quarantine: Option<Duration>,
-    /// Whether this node of a quorum loses no write in a crash.
+    /// Whether the user has declared that this node of a quorum loses no write in a crash. It then needs no quarantine.
     pub(crate) durable: bool,
     /// Whether the user configured the server as a node of a cluster.
     pub(crate) of_cluster: bool,
@@ -92,7 +100,10 @@ pub(crate) struct RedisConfig {
 }
 
 impl RedisConfig {
-    /// Whether remote hand-off is possible, which requires that the server alone decides on a grant.
+    /// Whether a release may hand a lock off to another process.
+    ///
+    /// That is possible only if this server alone decides on a grant, without replicas or other nodes that must confirm
+    /// it.
     pub(crate) const fn hands_off(&self) -> bool {
         self.replicas == 0 && self.quorum_quarantine.is_none()
     }
@@ -118,7 +129,7 @@ impl RedisConfig {
         config
     }
 
-    /// What the driver sends on a new connection: RESP3, login, database, and the library name for `CLIENT LIST`.
+    /// The settings that the driver applies to a new connection: RESP3, the login, the database and the library's name.
     pub(super) fn driver_settings(&self) -> RedisConnectionInfo {
         let mut settings = RedisConnectionInfo::default()
             .set_protocol(ProtocolVersion::RESP3)
@@ -141,7 +152,7 @@ impl RedisConfig {
         }
     }
 
-    /// Whether the server, or else each of its sentinels, is on this machine.
+    /// Whether the server is on this machine. Behind sentinels, whether all the sentinels are.
     pub(crate) fn is_local(&self) -> bool {
         match &self.sentinels {
             Some(sentinels) => sentinels.hosts.iter().all(|(host, _)| is_loopback(host)),
@@ -153,7 +164,7 @@ impl RedisConfig {
         self.options.tls.is_some()
     }
 
-    /// Whether the client must detect restarts of this server.
+    /// Whether the client must detect restarts of this server, because it is a node of a quorum that can lose data.
     pub(crate) const fn learns_uptime(&self) -> bool {
         self.quorum_quarantine.is_some() && !self.durable
     }
@@ -166,7 +177,7 @@ impl RedisConfig {
         self.sentinels.as_ref()
     }
 
-    /// The address for messages: host and port, socket path, or master name and sentinels.
+    /// Describes the server for messages: its host and port, its socket path, or the master's name and the sentinels.
     pub(crate) fn server(&self) -> String {
         match (&self.sentinels, self.host_and_port()) {
             (Some(SentinelConfig { master, hosts, .. }), _) => {

@@ -1,12 +1,17 @@
-//! Keeps users out of error messages.
+//! Removes user names from error messages.
 //!
-//! Passwords are not removed like this, because the gaps would reveal a short one. Only the reply to a login can quote
-//! a password, and the client does not show that reply.
+//! An error of the server or of the `redis` crate may quote the user, and such messages end up in logs. So each
+//! configured user name is replaced with `<user>`.
+//!
+//! Passwords are not removed in this way. If a short password was also an ordinary word of the message, the position of
+//! the replacement would reveal it. Only the reply to a login can quote a password, and the client never shows that
+//! reply.
 
 use super::RedisConfig;
 use crate::connect::url::Login;
 
 impl RedisConfig {
+    /// The login for the server, and the one for its sentinels if it has any.
     fn logins(&self) -> impl Iterator<Item = &Login> {
         std::iter::once(&self.options.login).chain(self.sentinels().map(|sentinels| &sentinels.login))
     }
@@ -16,7 +21,7 @@ impl RedisConfig {
         self.logins().any(|login| login.password.is_some())
     }
 
-    /// Removes users from a message of the server or the driver.
+    /// Replaces the user names in a message of the server or of the `redis` crate.
     pub(crate) fn scrub(&self, message: &str) -> String {
         let mut clean = message.to_owned();
         let source = self.options.credentials.as_ref();
@@ -29,6 +34,7 @@ impl RedisConfig {
     }
 }
 
+/// Replaces `word` wherever it stands alone, and not where it is part of a longer word.
 fn replace_word(text: &str, word: &str, with: &str) -> String {
     let is_part = |character: char| character.is_alphanumeric() || character == '_';
     let mut clean = String::with_capacity(text.len());

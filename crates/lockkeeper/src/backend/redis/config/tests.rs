@@ -24,7 +24,7 @@ fn nodes(url: &str) -> Vec<RedisConfig> {
 
 /// Asserts that no keeper is created, that the error has the `advice`, and that it quotes no credentials.
 #[track_caller]
-fn assert_refused(url: &str, advice: &str) {
+fn assert_rejected(url: &str, advice: &str) {
     let error = Keeper::connect_lazy(url).expect_err(url);
     assert!(matches!(
         error,
@@ -147,13 +147,13 @@ fn invalid_urls_are_rejected_without_being_quoted() {
         ("quorum:redis+sentinel://one/m redis://two redis://three", "Sentinel"),
         ("quorum:redis+cluster://one redis://two redis://three", "one server"),
     ] {
-        assert_refused(url, advice);
+        assert_rejected(url, advice);
     }
 }
 
 #[test]
 fn an_unknown_parameter_is_named_unless_it_may_be_part_of_a_password() {
-    assert_refused(
+    assert_rejected(
         "redis://user7:hunter2@host?durable=true&time_out=hunter2",
         "\"time_out\"",
     );
@@ -164,7 +164,7 @@ fn an_unknown_parameter_is_named_unless_it_may_be_part_of_a_password() {
         "redis://host?secret",
         "redis+sentinel://one/m?sentinel-login=:p&secret=x",
     ] {
-        assert_refused(url, "unknown parameter; ");
+        assert_rejected(url, "unknown parameter; ");
     }
 }
 
@@ -191,7 +191,7 @@ fn invalid_values_are_rejected_by_name_in_every_form_of_url() {
     ] {
         for url in EVERY_FORM {
             for value in values {
-                assert_refused(&format!("{url}?{name}={value}"), &format!("{name} must be"));
+                assert_rejected(&format!("{url}?{name}={value}"), &format!("{name} must be"));
             }
         }
     }
@@ -309,7 +309,7 @@ fn users_are_removed_from_messages() {
 }
 
 #[test]
-fn a_remote_server_without_credentials_is_refused_only_on_request() {
+fn a_remote_server_without_credentials_is_rejected_only_on_request() {
     for url in [
         "redis://cache.example",
         "redis://10.0.0.7:6380/1",
@@ -323,7 +323,7 @@ fn a_remote_server_without_credentials_is_refused_only_on_request() {
         assert!(!lax.is_local() && !lax.options.has_credentials(), "{url}");
         let check = |builder: crate::KeeperBuilder, url: &str| builder.redis_deployment(Deployment::from_url(url)?);
         check(Keeper::builder(), url).unwrap();
-        assert_refused(&strict, "no credentials");
+        assert_rejected(&strict, "no credentials");
         check(Keeper::builder().password("hunter2"), &strict).unwrap();
         let function = |_| async { Ok(Credentials::password("hunter2")) };
         check(Keeper::builder().credentials(function), &strict).unwrap();

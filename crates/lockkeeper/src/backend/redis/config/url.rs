@@ -1,4 +1,8 @@
-//! Gives the parts of a URL their meaning on Redis.
+//! Builds the Redis configuration from a URL.
+//!
+//! `connect/url.rs` splits a URL into scheme, login, hosts, path and parameters, in the same way for all stores. This
+//! module interprets those parts for Redis. The scheme selects the deployment: one server, a Unix socket, Sentinel, a
+//! cluster or a quorum. Settings that do not fit that deployment are rejected.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,17 +16,18 @@ use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid, quor
 use crate::connect::{ConnectOptions, TlsSettings};
 use crate::error::Error;
 
-/// The parameters beside the common ones, in the order of the documentation.
+/// The URL parameters that Redis has in addition to the common ones, in the order of the documentation.
 pub(super) const PARAMETERS: [&str; 6] = ["prefix", "replicas", "quarantine", "durable", "sentinel-login", "db"];
 
 const DEFAULT_PORT: u16 = 6379;
 
 const DEFAULT_SENTINEL_PORT: u16 = 26379;
 
-/// Slightly longer than the default lease.
+/// How long the grants of a restarted quorum node do not count. It is slightly longer than the default lease.
 const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
 
 impl Deployment {
+    /// Parses the URL of any deployment. A quorum may also be given as one complete URL for each node.
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
         let Some(urls) = quorum_urls(url) else {
             return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?)?.without_stray_quarantine();
@@ -59,7 +64,8 @@ impl Deployment {
         Ok(Self::One(Box::new(one)))
     }
 
-    /// Takes address, certificates, credentials and database from the driver's client.
+    /// Builds the configuration from a user's `redis::Client`, with its address, certificates, credentials and
+    /// database.
     #[cfg(feature = "redis-1")]
     pub(crate) fn from_client(client: &redis::Client, parameters: &str) -> Result<Self, Error> {
         let info = client.get_connection_info();
@@ -93,7 +99,7 @@ impl Deployment {
         Self::One(Box::new(config)).without_stray_quarantine()
     }
 
-    /// Refuses `quarantine=` outside a quorum, where ignoring it would drop a protection that the user expects.
+    /// Rejects `quarantine=` outside a quorum. Ignoring it would leave the user without a protection that they expect.
     fn without_stray_quarantine(mut self) -> Result<Self, Error> {
         if !matches!(self, Self::Quorum(_)) && self.nodes().iter().any(|node| node.quorum_quarantine.is_some()) {
             return Err(invalid(
@@ -164,7 +170,8 @@ fn each_host(url: ServerUrl<'_>, is_encrypted: bool) -> Result<Vec<RedisConfig>,
                     "a server listens on a wildcard address, but a client needs a real one",
                 ));
             }
-            // The driver may have been built without TLS. It gets a stream that is already encrypted.
+            // The address is plain TCP even with TLS, because the `redis` crate may have been built without TLS.
+            // Lockkeeper encrypts the stream itself before it passes it on.
             let address = ConnectionAddr::Tcp(host, port);
             nodes.push(RedisConfig::at_address(address, url.path, &url, is_encrypted)?);
         }
@@ -172,7 +179,7 @@ fn each_host(url: ServerUrl<'_>, is_encrypted: bool) -> Result<Vec<RedisConfig>,
     Ok(nodes)
 }
 
-/// Reads `user:password@/path?db=1`.
+/// Reads the URL of a Unix socket: `user:password@/path?db=1`.
 fn socket(url: &ServerUrl<'_>) -> Result<RedisConfig, Error> {
     if !cfg!(unix) {
         return Err(invalid("this system has no Unix sockets"));
@@ -184,10 +191,10 @@ fn socket(url: &ServerUrl<'_>) -> Result<RedisConfig, Error> {
     RedisConfig::at_address(address, url.parameters.get("db").unwrap_or_default(), url, false)
 }
 
-/// Reads `user:password@host:port,host:port/master-name/database`.
+/// Reads the URL of a Sentinel deployment: `user:password@host:port,host:port/master-name/database`.
 fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConfig, Error> {
     let hosts = url.hosts(DEFAULT_SENTINEL_PORT)?;
-    // One sentinel must not have two votes.
+    // The master is chosen by a majority of the sentinels, so a duplicate would have two votes.
     if has_duplicates(&hosts) {
         return Err(invalid("a sentinel is listed twice"));
     }
@@ -224,6 +231,7 @@ fn cluster(mut seeds: Vec<RedisConfig>) -> Result<Deployment, Error> {
     Ok(Deployment::Cluster(seeds))
 }
 
+/// Checks that the nodes can form a quorum, and gives all of them the longest quarantine that was configured.
 fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
     if nodes.len() < 3 || nodes.len().is_multiple_of(2) {
         return Err(invalid("a quorum needs an odd number of nodes, at least 3"));

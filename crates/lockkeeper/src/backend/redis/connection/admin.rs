@@ -1,4 +1,4 @@
-//! A connection for tools that work without a keeper: script loading and the doctor.
+//! A simple connection for tools that work without a keeper: the loading of scripts, and the doctor.
 
 use std::sync::Arc;
 
@@ -13,7 +13,9 @@ use crate::backend::redis::server::Server;
 use crate::base::clock::SystemClock;
 use crate::error::Error;
 
-/// A connection that writes nothing by itself. It does not retry, so it waits longer for a reply than a keeper.
+/// A connection that sends only what its caller asks for, apart from the handshake.
+///
+/// It neither reconnects nor retries, so its requests have a longer timeout than those of a keeper.
 pub(crate) struct AdminConnection(Connection);
 
 impl AdminConnection {
@@ -51,7 +53,7 @@ impl AdminConnection {
         addresses.map(|(host, port)| self.peer().at(&host, port)).collect()
     }
 
-    /// Probes how the keys behind this address are spread. Returns `None` if the probe fails.
+    /// Finds out whether the keys behind this address are spread over several servers. `None` if the probe fails.
     pub(crate) async fn sharding(&self) -> Option<super::sharding::Sharding> {
         tokio::time::timeout_at(self.until(), self.0.probe()).await.ok()?.ok()
     }

@@ -1,4 +1,9 @@
-//! Opens a connection, checks the server's version and role, and reads its clock.
+//! Opens a [`Connection`].
+//!
+//! After the login, the *handshake* sends a few commands in one round trip. `HELLO` shows whether the server is new
+//! enough, `CLIENT SETNAME` names the connection, and `TIME` gives a first estimate of the server's clock. Behind
+//! sentinels, `ROLE` confirms that the server is a master. A node of a quorum is then also asked for its uptime, to
+//! detect restarts.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -22,9 +27,12 @@ use crate::error::Refusal;
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 impl Connection {
-    /// Gets the credentials and connects, each within the connect limit. The current runtime will drive the connection.
+    /// Opens a connection, which the current runtime will drive.
+    ///
+    /// Getting the credentials and connecting each have the connect timeout.
     pub(crate) fn open(server: &Arc<Server>) -> ReplyFuture<'_, Self> {
-        // Only a connection that was open can tell of a restart.
+        // A broken connection may mean that the server has restarted, so it is reported to `server.disconnections`. A
+        // failed attempt to connect means no such thing, so the handler is armed only once the connection is open.
         let disconnections = Arc::new(OnceLock::<Arc<Notify>>::new());
         let once_open = Arc::clone(&disconnections);
         let on_push = move |push: PushInfo| {
@@ -39,7 +47,7 @@ impl Connection {
         })
     }
 
-    /// Like [`open`](Self::open), but `on_push` gets the push messages and the end of the connection.
+    /// Like [`open`](Self::open), but passes push messages and the end of the connection to `on_push`.
     pub(crate) fn open_with_pushes(server: &Arc<Server>, on_push: PushHandler) -> ReplyFuture<'_, Self> {
         let timeout = connect_timeout(server);
         let opening = move |config: RedisConfig| async move {
@@ -50,7 +58,8 @@ impl Connection {
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }
         };
-        // A port without TLS may take the handshake for an incomplete command, and never reply.
+        // A server without TLS may take the TLS handshake for an incomplete command, and never reply. So the error for
+        // a timeout mentions that.
         let tls = server.config.options.tls.as_ref();
         let hint = tls.map_or_else(String::new, |tls| {
             format!(" (if this port has no TLS, {})", tls.plain_text_advice())
@@ -67,7 +76,7 @@ impl Connection {
         })
     }
 
-    /// `config` is the server's configuration with the credentials for this connection.
+    /// Connects to `endpoint` and runs the handshake. `config` has the credentials for this connection.
     async fn handshake(
         server: &Arc<Server>,
         config: &RedisConfig,
@@ -116,7 +125,8 @@ impl Connection {
             let until = Instant::now() + connect_timeout(server);
             match connection.request(redis::cmd("INFO").arg("server"), until).await {
                 Err(error) if !error.is_final() => return Err(error),
-                // An error reply is stored too. It leaves the connection usable.
+                // If the server refuses `INFO`, that error is stored in place of the uptime. The connection is still
+                // usable.
                 info => server.uptime.learn(&info, server.now()),
             }
         }
@@ -124,13 +134,17 @@ impl Connection {
     }
 }
 
+/// The timeout for connecting. It grows beyond the configured one if the previous attempt was slow.
 fn connect_timeout(server: &Server) -> Duration {
     server
         .connect_pace
         .connect_timeout(server.config.options.connect_timeout, DEFAULT_LEASE)
 }
 
-/// Sets a flag when the driver's task ends, whether the connection broke or the runtime shut down.
+/// Sets a flag when it is dropped.
+///
+/// It lives in the task of the `redis` crate that drives the connection. So the flag is set when that task ends,
+/// whether the connection broke or the runtime shut down.
 struct SetOnDrop(Arc<AtomicBool>);
 
 impl Drop for SetOnDrop {
@@ -177,6 +191,7 @@ fn check_version(hello: &Value) -> Result<(), String> {
     ))
 }
 
+/// Returns one field of the reply to `HELLO`.
 fn field<'a>(hello: &'a Value, name: &str) -> Option<&'a str> {
     let (_, value) = hello.as_map_iter()?.find(|(key, _)| text(key) == Some(name))?;
     text(value)

@@ -1,7 +1,12 @@
-//! One open connection: sends commands and runs scripts.
+//! One open connection to a Redis server, which sends commands and runs scripts.
 //!
-//! [`handshake`] opens it, and [`sharding`] finds out whether its address stands for several servers.
-//! The futures are boxed, so that they are compiled once and do not enlarge their callers.
+//! A [`Connection`] wraps a multiplexed connection of the `redis` crate, called *the driver* here, so many tasks can
+//! use it at once. It adds what every step needs: it loads a missing script, classifies error replies, and counts
+//! replies so that callers can tell whether it is silent. It never reconnects, which is the job of `reconnecting.rs`.
+//!
+//! [`handshake`] opens a connection, and [`sharding`] finds out whether its address stands for several servers.
+//!
+//! The futures are boxed, so that they are compiled once and do not enlarge the futures of their callers.
 
 pub(crate) mod admin;
 mod handshake;
@@ -26,29 +31,32 @@ use crate::backend::recipes::script::{Script, keys_of, words_of};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// How often one call loads a missing script before it falls back to `EVAL`.
+/// How many times one call tries `SCRIPT LOAD` for a missing script, before it falls back to `EVAL`.
 const MAX_SCRIPT_LOADS: u32 = 3;
 
 const MASTER_CHANGED: &str = "the master has changed";
 
-/// Builds the commands that are pipelined after a script. It is called for each try, as they may contain a timeout.
+/// Builds the *follow-ups* of a script: commands such as `WAIT` that are sent right behind it in the same pipeline.
+///
+/// It is called again for each try, because the commands may contain the time that is left.
 pub(super) type FollowUps<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;
 
-/// The reply to a command, and the replies to its follow-ups. The latter may be error values.
+/// The reply to a command, and the replies to its follow-ups. A follow-up that failed has its error as its value.
 type RepliesResult = Result<(Value, Vec<Value>), StepError>;
 
 type ReplyFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 
 /// An open connection to a server. It does not reconnect.
 pub(super) struct Connection {
-    /// Unique within this process.
+    /// Identifies the connection within this process.
     pub(super) id: u64,
     pub(super) server: Arc<Server>,
     pub(super) endpoint: Arc<Endpoint>,
+    /// The estimate of the server's clock, from which requests get their use-by.
     pub(super) offset: ServerOffset,
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
-    /// Whether the server has refused a script with keys of different slots.
+    /// Whether the server has refused a script because its keys were in different slots.
     has_refused_slots: AtomicBool,
     driver: DriverConnection,
     closed: Arc<AtomicBool>,
@@ -56,7 +64,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Counts replies. An unchanged count means that the connection was silent.
+    /// The number of replies so far. If it has not changed between two calls, the connection was silent in between.
     pub(super) fn replies(&self) -> u64 {
         self.replies.load(Ordering::Relaxed)
     }
@@ -71,9 +79,10 @@ impl Connection {
         self.closed.store(true, Ordering::Release);
     }
 
-    /// Runs a script with `EVALSHA`, and sends its source if it is missing. The caller enforces the time limit.
+    /// Runs a script with `EVALSHA`, and sends its source if the server lacks it. The caller enforces the timeout.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
-        // The first refusal shows that the server checks slots, so this ends with the second try.
+        // A server that turns out to check slots refuses the first try. `send` records that, so the second try uses the
+        // clock key of the right slot, and ends the loop.
         loop {
             let checks_slots = self.checks_slots();
             let in_slot = checks_slots.then(|| self.call_in_slot(script, command));
@@ -88,7 +97,9 @@ impl Connection {
         }
     }
 
-    /// Copies a call for a server that checks slots. Its clock key moves into the slot of its first key.
+    /// Rewrites a call for a server that requires all keys of a script to be in one slot.
+    ///
+    /// The shared clock key is replaced with the clock key in the slot of the call's first key.
     fn call_in_slot(&self, script: &Script, call: &Cmd) -> Cmd {
         let keys = keys_of(call);
         let mut copy = Cmd::with_capacity(call.args_iter().len(), words_of(call).map(<[u8]>::len).sum());
@@ -104,7 +115,7 @@ impl Connection {
         copy
     }
 
-    /// Loads a missing script and runs it, or else runs it with `EVAL`.
+    /// Loads a missing script and runs it. If loading does not help, runs the script with `EVAL`.
     fn evaluate_missing<'a>(
         &'a self,
         script: &'a Script,
@@ -116,7 +127,7 @@ impl Connection {
             tracing::debug!(script = script.name(), "loading a script");
             for _ in 0..MAX_SCRIPT_LOADS {
                 match self.send(&script.load_command(config.sharded), Vec::new()).await {
-                    // The script has not run, so the error has no effect.
+                    // Only the loading has failed. The script itself has not run, so the step had no effect.
                     Err(error) if error.is_transient() => return Err(StepError::none(error.cause)),
                     Err(_) => break,
                     Ok(_) => {}
@@ -126,7 +137,8 @@ impl Connection {
                     result => return result,
                 }
             }
-            // `SCRIPT` is withheld, a proxy sends it to another server, or the cache is flushed again and again.
+            // The user may not run `SCRIPT`, or a proxy sends it to another server, or the script cache keeps being
+            // flushed.
             let whole_call = script.whole_call(command, config.sharded);
             match self.send(&whole_call, follow_ups()).await {
                 Err(error) if is_script_missing(&error) => Err(not_loaded(script)),
@@ -156,7 +168,7 @@ impl Connection {
         timeout_at(until, reply).await.map_err(timed_out)?
     }
 
-    /// Returns once the server replies to a ping, even with an error. Never returns if the connection is broken.
+    /// Sends `PING`, and returns when any reply arrives, even an error. Never returns if the connection is broken.
     pub(super) async fn ping(&self) {
         let mut driver = self.driver.multiplexed.clone();
         let reply = driver.send_packed_command(&redis::cmd("PING")).await;
@@ -199,16 +211,16 @@ impl Connection {
         })
     }
 
-    /// Like [`request_all`](Self::request_all), but the caller enforces the time limit.
+    /// Like [`request_all`](Self::request_all), but the caller enforces the timeout.
     pub(super) fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
         let mut driver = self.driver.multiplexed.clone();
         let count = commands.len();
         Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
     }
 
-    /// Waits for the driver's reply, unless a failover happens first.
+    /// Waits for the driver's reply. Behind sentinels, it fails early if another server becomes the master.
     ///
-    /// This future stores `reply` twice, so the hot path passes a reference.
+    /// The compiler stores `reply` twice in this future. To keep it small, the hot path passes a pinned reference.
     async fn round_trip<T>(&self, reply: impl Future<Output = RedisResult<T>>) -> Result<T, StepError> {
         self.server.count_request();
         if !self.server.config.has_sentinels() {

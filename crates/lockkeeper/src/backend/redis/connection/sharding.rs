@@ -1,13 +1,16 @@
-//! Finds out whether one address stands for several servers.
+//! Finds out whether one address stands for several servers, as it does behind a sharding proxy.
 //!
-//! Some proxies refuse a script with keys of different slots. Others send it to the server of its first key. Neither
-//! the handshake nor the absence of an error tells such a proxy from a single server.
+//! Such proxies differ. Some refuse a script whose keys are in different slots. Others silently send it to the server
+//! of its first key. Neither the handshake nor the absence of an error tells the second kind from a single server.
 //!
-//! So the client writes a key with a random name, and looks for it with scripts that random keys route. Only the doctor
-//! and a keeper with `replicas=` need this *probe*, because each acquire has a script of its own.
+//! The *probe* detects it. The client writes a key with a random name, and then looks for that key with many scripts
+//! that each have a different random first key. If one of them does not find it, that script has run on another server.
+//! Ordinary locks work without the probe, because each acquire is a script for one name. Only the doctor needs it, and
+//! a keeper with `replicas=`, whose `WAIT` would reach only one of the servers.
 //!
-//! All keepers must agree on the clock key, so only a refusal by the server changes it. Each script names the one clock
-//! key of the server, until the server refuses a script for its slots. That script may be the probe.
+//! Slots also decide which clock key a script gets its fencing tokens from. All keepers must agree on that key, so the
+//! choice depends only on the server's own replies. Scripts use the one shared clock key until the server refuses a
+//! script because of its slots, and from then on the clock key of their slot. That refused script may be the probe.
 
 use std::sync::atomic::Ordering;
 
@@ -21,13 +24,15 @@ use crate::error::Refusal;
 
 pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.lua"));
 
-/// The start of the keys of a probe.
+/// The prefix of the keys that a probe uses.
 pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
-/// How many keys route a probe. They all miss a server with a hundredth of the keys in one probe of 20,000.
+/// How many scripts look for the probe's key, each routed by another random key.
+///
+/// If a server has a hundredth of all keys, only one probe in 20,000 misses it.
 const ROUTES: usize = 1_000;
 
-/// The reply of a server that has the key.
+/// The script's reply on a server that has the probe's key.
 const FOUND: Value = Value::Int(1);
 
 /// How the keys behind one address are spread over servers.
@@ -35,7 +40,7 @@ const FOUND: Value = Value::Int(1);
 pub(crate) enum Sharding {
     /// One server has all keys.
     None,
-    /// The server checks slots, as a cluster does.
+    /// The server requires all keys of a script to be in one slot, as a cluster does.
     BySlot,
     /// A proxy spreads the keys by a rule of its own, which may ignore slots and hash tags.
     ByProxy,
@@ -44,14 +49,14 @@ pub(crate) enum Sharding {
 }
 
 impl Connection {
-    /// Whether the server is known to check slots.
+    /// Whether the server is known to require that all keys of a script are in one slot.
     pub(in crate::backend::redis) fn checks_slots(&self) -> bool {
         self.server.config.of_cluster || self.has_refused_slots.load(Ordering::Relaxed)
     }
 
-    /// Runs a probe. The caller enforces the time limit.
+    /// Finds out how the keys are spread, by a probe if that is not known yet. The caller enforces the timeout.
     ///
-    /// A probe without a result is an error, so that no caller takes it for one server.
+    /// A probe without a clear result is an error, so that no caller mistakes it for proof of a single server.
     pub(in crate::backend::redis) async fn probe(&self) -> Result<Sharding, StepError> {
         if self.checks_slots() {
             return Ok(Sharding::BySlot);
@@ -63,13 +68,14 @@ impl Connection {
         if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }
-        // The probe's own key is no effect that a caller must undo.
+        // The probe's key expires by itself, so a failed probe leaves nothing that the caller must undo.
         self.probe_round().await.map_err(|error| StepError::none(error.cause))
     }
 
-    /// Writes a key, looks for it by all routes and removes it, in one round trip.
+    /// Runs the probe in one round trip: writes a key, looks for it on all routes, and removes it.
     async fn probe_round(&self) -> Result<Sharding, StepError> {
-        // A simulation or an application may have seeded the thread's generator.
+        // The seed comes from the system, because a simulation or the application may have seeded the thread's
+        // generator.
         let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
         let follow_ups = || {
@@ -90,7 +96,8 @@ impl Connection {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);
         }
-        // If key and script existed to the end, a server that lacked them was another one.
+        // The final removal found both the key and the script, so they existed throughout. A request that missed either
+        // of them must have run on another server.
         if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || errors.iter().any(is_script_missing))
         {
             self.server.note_spread();
@@ -101,7 +108,7 @@ impl Connection {
     }
 }
 
-/// Whether a request was refused because its names cannot share a script.
+/// Whether the server refused a request because its keys are in different slots.
 pub(in crate::backend::redis) fn is_cross_slot(error: &StepError) -> bool {
     matches!(error.cause, Cause::Refused(Refusal::CrossSlot, _))
 }

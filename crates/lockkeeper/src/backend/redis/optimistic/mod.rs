@@ -1,4 +1,7 @@
 //! Optimistic updates: read keys, decide, and write only if the keys are unchanged.
+//!
+//! This is a public alternative to a lock, built on `WATCH` and `MULTI`. It uses no scripts and none of the objects.
+//! This file has the API and the retries, and `transaction` performs one attempt.
 
 mod transaction;
 
@@ -15,7 +18,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::timeouts::Backoff;
 use crate::error::Error;
 
-/// How many connections are kept for the next update.
+/// How many idle connections are kept for later updates.
 const MAX_IDLE_CONNECTIONS: usize = 4;
 
 /// The writes of one [update](Updates::update). All of them take effect, or none.
@@ -49,7 +52,7 @@ impl Changes {
 /// Optimistic updates on one server: read keys, decide, and write only if the keys are unchanged.
 ///
 /// If concurrent changes are rare, this is cheaper than a lock. It needs no lease and no owner, and a crash leaves
-/// nothing behind. Under contention a lock is better, because each conflict repeats the work.
+/// nothing behind. Under contention a lock is better, because each conflict means doing the work again.
 ///
 /// Get it from [`Keeper::optimistic`](crate::Keeper::optimistic). It is cheap to clone; clones share their connections.
 ///
@@ -82,7 +85,7 @@ impl Updates {
         }
     }
 
-    /// Sets how often an update is tried before it fails.
+    /// Sets how many times an update is tried before it fails.
     ///
     /// The default is 16, and the minimum is 1.
     #[must_use]

@@ -1,6 +1,9 @@
-//! One attempt of an optimistic update: `WATCH`, `GET`, `MULTI`, `EXEC`.
+//! One attempt of an optimistic update.
 //!
-//! The futures are boxed because their caller is generic, and would compile them again in the user's crate.
+//! `begin` sends `WATCH` and `GET`, and `commit` writes the caller's changes with `MULTI` and `EXEC`. `WATCH` applies
+//! to a whole connection, so each attempt takes a connection of its own from a pool.
+//!
+//! The futures are boxed. Their caller is generic, so they would otherwise be compiled again in the user's crate.
 
 use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, ServerError, Value};
@@ -14,9 +17,10 @@ use crate::base::kind::ObjectKind;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Error};
 
-/// A connection that watches keys, and the values that it read.
+/// A connection that watches keys, and the values that it has read from them.
 ///
-/// Only [`commit`](Self::commit) returns the connection to the pool. A drop closes it, which ends the `WATCH`.
+/// Only [`commit`](Self::commit) returns the connection to the pool. Dropping the transaction closes the connection,
+/// which also ends the `WATCH`.
 pub(super) struct Transaction {
     connection: Connection,
     pub(super) values: Vec<Option<Vec<u8>>>,
@@ -69,7 +73,8 @@ impl Transaction {
     pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             if changes.is_empty() {
-                // The values were current when they were read. The reply only decides whether the connection is reused.
+                // There is nothing to write, and the values were current when they were read. So the update has
+                // succeeded, and the reply to `UNWATCH` only decides whether the connection is reused.
                 if self.send(redis::pipe().cmd("UNWATCH"), Effect::None).await.is_ok() {
                     pool.put_back(self.connection);
                 }
@@ -88,7 +93,8 @@ impl Transaction {
                     Some(error) => return Err(self.refused(error, Effect::Possible)),
                     None => true,
                 },
-                // The server rejected a command and ran none. That command's error says more than `EXECABORT`.
+                // The server refused a queued command, and so ran none. That command's error says more than
+                // `EXECABORT`.
                 Some(Value::ServerError(aborted)) => {
                     return Err(self.refused(first_error(&replies).unwrap_or(aborted), Effect::None));
                 }

@@ -1,8 +1,11 @@
-//! Finds the master through Redis Sentinel.
+//! Finds the current master through Redis Sentinel.
 //!
-//! Each new connection goes to the address that a majority of the *configured* sentinels reports, and is used only if
-//! that server confirms that it is a master. [`watch`] subscribes to failover announcements. A failover retires the
-//! old [`Endpoint`]: the client stops using its connections and stops waiting for their replies.
+//! A single sentinel may be cut off from the others, and report a former master. So before each new connection, the
+//! client asks all sentinels that the URL lists, and uses the address that a majority of them reports. The handshake
+//! then checks that this server really is a master.
+//!
+//! [`watch`] subscribes to the sentinels' announcements, so that the client learns of a failover at once. A failover
+//! retires the old [`Endpoint`]: the client stops using its connections, and stops waiting for their replies.
 
 mod watch;
 
@@ -39,11 +42,11 @@ pub(super) struct Sentinels {
 #[derive(Default)]
 struct MasterState {
     master: Option<(HostAndPort, Arc<Endpoint>)>,
-    /// The number of the next lookup.
+    /// The number for the next lookup. A lookup is one round of asking the sentinels, and several can overlap.
     next_lookup: u64,
-    /// Lookups below this number began before the current master was found, and must not replace it.
+    /// Lookups with a lower number began before the current master was found. Their result must not replace it.
     stale_below: u64,
-    /// The new master that a single sentinel announced.
+    /// The new master that a sentinel has announced, until a majority confirms it.
     announced: Option<HostAndPort>,
 }
 
@@ -93,9 +96,10 @@ impl Sentinels {
         Err(self.no_majority(&votes, &failures))
     }
 
-    /// Describes a failed lookup. A vote is `None` if the sentinel does not know the master's name.
+    /// Builds the error for a lookup without a majority. A vote is `None` if that sentinel does not know the master's
+    /// name.
     fn no_majority(&self, votes: &[Option<HostAndPort>], failures: &[StepError]) -> StepError {
-        // Wrong credentials are reported as such, because retrying does not help.
+        // If a majority has refused the request, for example for a wrong password, report that. A retry would not help.
         let is_refusal = |error: &&StepError| matches!(error.cause, Cause::Refused(..));
         if failures.iter().filter(is_refusal).count() >= self.group.majority()
             && let Some(error) = failures.iter().find(is_refusal)
@@ -147,7 +151,7 @@ impl Sentinels {
         Box::pin(async move { time::timeout(timeout, reply).await.map_err(timed_out)? })
     }
 
-    /// The time limit for connecting to one sentinel and getting its reply.
+    /// The timeout for connecting to one sentinel and getting its reply.
     fn query_timeout(&self) -> Duration {
         let options = &self.config.options;
         options.connect_timeout.min(options.response_timeout) / 2
@@ -174,7 +178,9 @@ impl Sentinels {
     }
 }
 
-/// Returns the address of each sentinel with its reply to `SENTINEL MASTER`, or `None` without sentinels.
+/// Asks each sentinel for `SENTINEL MASTER`, and returns its address with its reply. The doctor uses this.
+///
+/// Returns `None` if the configuration has no sentinels.
 pub(crate) async fn ask_each(config: &RedisConfig) -> Option<Vec<(String, Result<Value, StepError>)>> {
     let sentinels = &Sentinels::new(config, config.sentinels()?);
     let ask = |one| async move { (RedisConfig::server(one), sentinels.query(one, "MASTER").await) };

@@ -1,4 +1,8 @@
-//! Subscribes to the failover announcements of all sentinels, and verifies them.
+//! Learns of a failover as soon as a sentinel announces it.
+//!
+//! Without this, the client would keep using the old master until a request fails there. So it subscribes to the
+//! announcements of every sentinel. One sentinel may be wrong, so an announcement does not change the master. It only
+//! triggers a new lookup, in which a majority of the sentinels must agree.
 
 use std::sync::Arc;
 
@@ -17,7 +21,7 @@ use crate::base::task::spawn;
 /// The channel on which a sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
 
-/// The maximum number of master lookups to verify one announcement.
+/// How many lookups one announcement triggers at most, while the other sentinels do not confirm it yet.
 const MAX_LOOKUPS: u32 = 30;
 
 impl Sentinels {
@@ -29,7 +33,9 @@ impl Sentinels {
         spawn(keeper, Arc::clone(self).verify_announcements());
     }
 
-    /// Checks announcements against the majority, because a minority may be partitioned from the rest and wrong.
+    /// Looks up the master after each announcement, and retries until a majority confirms the announced address.
+    ///
+    /// The announcing sentinel may also be cut off from the others and wrong, so the retries are limited.
     async fn verify_announcements(self: Arc<Self>) {
         loop {
             self.recheck.notified().await;
@@ -46,6 +52,7 @@ impl Sentinels {
         }
     }
 
+    /// Whether an announced master differs from the current one. An announcement that matches is cleared.
     fn has_unverified_announcement(&self) -> bool {
         let state = &mut *lock(&self.state);
         if let Some((current, _)) = &state.master {
@@ -65,7 +72,7 @@ impl Sentinels {
         }
     }
 
-    /// Subscribes, and returns when the connection is lost. Returns `None` if subscribing failed.
+    /// Subscribes to one sentinel, and returns when that connection is lost. Returns `None` if subscribing failed.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
         let disconnected = Arc::new(Notify::new());
         let sentinels = Arc::downgrade(self);
@@ -87,7 +94,7 @@ impl Sentinels {
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
         let mut driver = timeout(self.query_timeout(), subscribing).await.ok()??;
-        // The client missed any announcement that was published before it subscribed.
+        // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
             let reply = timeout(self.query_timeout(), driver.multiplexed.send_packed_command(&cmd("PING"))).await;

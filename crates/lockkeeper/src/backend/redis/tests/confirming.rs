@@ -54,7 +54,7 @@ fn is_unconfirmed(outcome: &Result<Acquired, StepError>) -> bool {
 /// `WAIT` covers only the writes of its own connection. A retry on another connection writes nothing new, so its
 /// `WAIT` must not count as a confirmation.
 #[test(timed)]
-async fn a_repeat_on_another_connection_is_no_confirmation() {
+async fn a_retry_on_another_connection_is_no_confirmation() {
     for layout in BOTH {
         let stage = Replicated::new().await;
         let target = target(layout, "repeated");
@@ -71,7 +71,7 @@ async fn a_repeat_on_another_connection_is_no_confirmation() {
         // On a busy machine the replica may confirm too late.
         let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await;
         assert!(matches!(confirmed, Acquired::Granted { .. }), "{confirmed:?}");
-        // A refusal needs no confirmation.
+        // A busy reply needs no confirmation.
         stage.group.cut_link(1);
         let other = stage.acquire(&asking(&target, &owner())).await;
         assert!(matches!(other, Ok(Acquired::Busy(_))), "{other:?}");

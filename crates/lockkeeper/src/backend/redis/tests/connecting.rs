@@ -39,7 +39,7 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
 }
 
 #[test(timed)]
-async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
+async fn a_server_that_is_silent_is_unreachable_within_the_timeout() {
     let keeper = Keeper::start();
     // The kernel accepts the connection, but no reply follows.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

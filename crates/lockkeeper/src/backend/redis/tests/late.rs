@@ -71,9 +71,9 @@ async fn a_request_outside_of_its_window_does_nothing() {
     }
 }
 
-/// The estimate of the server's time is an hour off. One refusal corrects it, and the retry succeeds.
+/// The estimate of the server's time is an hour off. One late reply corrects it, and the retry succeeds.
 #[test(wire)]
-async fn one_refusal_corrects_a_wrong_estimate() {
+async fn one_late_reply_corrects_a_wrong_estimate() {
     let keeper = Keeper::start();
     let server = RedisServer::start();
     let clock = Arc::new(Jumping::default());

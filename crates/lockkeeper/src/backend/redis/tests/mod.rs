@@ -43,7 +43,7 @@ const BOTH: [Layout; 2] = [Layout::Redisson, Layout::Plain];
 /// Longer than anything a test waits for.
 const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The response limit, unless a test is about it.
+/// The response timeout, unless a test is about it.
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// A background runtime on its own thread, like a keeper's.
@@ -130,7 +130,7 @@ impl Stage {
         }
     }
 
-    /// Expects a refusal for a new owner, and returns the time left.
+    /// Expects a busy reply for a new owner, and returns the time left.
     async fn busy(&self, target: &Arc<Target>) -> Option<u64> {
         match self.acquire(&asking(target, &owner())).await {
             Ok(Acquired::Busy(busy)) => busy.time_left,

@@ -106,7 +106,7 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
         assert_eq!(messages_seen.received(&stage).await, []);
         let last = owner();
         for _ in 0..2 {
-            // The repeat of the last count-down neither counts nor signals.
+            // The retry of the last count-down neither counts nor signals.
             let down = operate_as(&stage, &target, Action::CountDown, last.clone()).await;
             assert_eq!(down, Outcome::Number(0));
         }

@@ -25,7 +25,7 @@ impl Client {
         }
     }
 
-    /// Performs a step. Like a keeper, it repeats one that a slow machine has delivered too late.
+    /// Performs a step. Like a keeper, it retries one that a slow machine has delivered too late.
     async fn ask<S: TypedStep + Clone>(&self, step: S) -> Result<S::Reply, StepError> {
         let engine: &dyn Engine = &*self.engine;
         for _ in 0..10 {
@@ -103,7 +103,7 @@ async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
 
 /// A probe can miss this shard, and a lazy keeper's callers keep trying.
 #[test(wire)]
-async fn replicas_stay_refused_once_a_small_shard_was_found() {
+async fn replicas_stay_rejected_once_a_small_shard_was_found() {
     let redis = ManagedRedis::start(Restriction::SmallShard).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
     assert_eq!(client.sharding().await, Sharding::ByProxy);
@@ -133,7 +133,7 @@ async fn a_probe_needs_only_its_own_keys(may_probe: bool) {
 
 /// The first check fails without a result, which must not count as a single server.
 #[test(wire)]
-async fn replicas_are_refused_behind_a_proxy_after_a_failed_probe() {
+async fn replicas_are_rejected_behind_a_proxy_after_a_failed_probe() {
     let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
     for (replicas, expected) in [(1, Refusal::Durability), (0, Refusal::Unsupported)] {

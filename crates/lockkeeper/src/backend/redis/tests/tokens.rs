@@ -77,7 +77,7 @@ async fn both_layouts_of_a_name_share_its_tokens() {
 }
 
 #[test(wire)]
-async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
+async fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Plain, "a"), owner());
     let (first, _) = stage.granted(&asking(&target, &owner)).await;

@@ -85,7 +85,7 @@ async fn a_retry_of_a_small_grant_gets_the_same_token() {
     }
 }
 
-/// The small script would decline the owner's own lock. A slow server has no time for two requests within one limit.
+/// The small script would decline the owner's own lock. A slow server has no time for two requests within one timeout.
 #[test(wire, paused)]
 async fn the_retry_of_an_unanswered_acquire_takes_one_request() {
     let _stopped = stop_timers();
@@ -129,7 +129,7 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
     let engine: &dyn Engine = &*engine.unwrap();
     let requests_for = async |name: &str| {
         let (before, step) = (engine.round_trips(), asking(&target(Layout::Redisson, name), &owner()));
-        // The two clocks drift apart, which a long limit tolerates.
+        // The two clocks drift apart, which a long timeout tolerates.
         let timeout = Duration::from_secs(600);
         engine.ask(ConnectionKind::Background, step, timeout).await.unwrap();
         engine.round_trips() - before
@@ -182,7 +182,7 @@ async fn a_fair_waiter_unknown_to_the_holder_is_woken() {
     let subscription = stage.engine.listen(&fair.waiter_channel("waiter:1"));
     subscription.channel().becomes_live().await;
     of_other_process(&stage, waiting(&fair, "waiter:1")).await;
-    // The holder yields to whoever has received a message.
+    // The holder yields to any client that has received a message.
     assert_eq!(unlock(&stage, &hold).await, Ok(Released::Freed { receivers: 1 }));
 }
 

@@ -95,7 +95,7 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
 
 /// A request that the driver sends twice takes effect once.
 #[test(wire)]
-async fn a_repeated_request_changes_nothing() {
+async fn a_retried_request_changes_nothing() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let stage = Stage::through(server, &proxy.url(), |config| config).await;
@@ -134,7 +134,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     })
     .await;
     assert_in_time!(began.elapsed() < Duration::from_secs(2), "at once, not after the limit");
-    // A short limit also holds during the reconnect backoff.
+    // A short timeout also holds during the reconnect backoff.
     for _ in 0..20 {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target, &owner), Duration::from_millis(50)).await;
@@ -195,7 +195,7 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
 }
 
 #[test(timed)]
-async fn the_limit_covers_connecting_too() {
+async fn the_timeout_covers_connecting_too() {
     let stage = Stage::new().await;
     stage.server.freeze();
     let timeout = Duration::from_millis(100);

@@ -1,4 +1,8 @@
-//! Adds, finds and removes a contender's entries, also after a request whose outcome is unknown.
+//! How a contender adds, finds and removes its entries.
+//!
+//! The contender's list `entries` must cover everything that the owner id has on the servers. That is hard after a
+//! write without a reply, which may have added an entry or may still add one. The contender is then *unresolved*.
+//! Before it leaves, it settles the session, which stops the write for good, and then reads which entries exist.
 
 use std::slice::from_ref;
 
@@ -10,7 +14,9 @@ use crate::engine::StepError;
 use crate::error::Effect;
 
 impl Contender {
-    /// Removes everything that the owner id has or may still get. Returns whether all known entries existed.
+    /// Removes all entries of the owner id, including any that an unanswered write has added or could still add.
+    ///
+    /// Returns whether all of the entries still existed.
     pub(in crate::backend::session) async fn leave(&mut self) -> Result<bool, StepError> {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
@@ -28,7 +34,8 @@ impl Contender {
             return Ok(true);
         }
         let removed = self.session.remove(&entries).await;
-        // A late removal could end a hold, so these entries must never become one.
+        // A removal that has failed may still run later. If these entries became a hold in the meantime, it would end
+        // that hold unnoticed. So the contender gives them up.
         let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
         self.engine.note_reply();
         let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
@@ -36,7 +43,7 @@ impl Contender {
         Ok(removed == entries.len())
     }
 
-    /// Commits a change, and learns the entries of the owner id. Returns whether it was applied, and the new state.
+    /// Commits a change, and updates `entries` from its snapshot. Returns whether it was applied, and the snapshot.
     pub(in crate::backend::session) async fn commit(
         &mut self,
         change: &NameChange,
@@ -48,7 +55,7 @@ impl Contender {
         Ok((is_applied, snapshot))
     }
 
-    /// Gives up the standing if a failed commit may have added entries.
+    /// Handles a failed commit. If the commit may have added entries, the contender becomes unresolved and idle.
     pub(in crate::backend::session) fn note_failure(&mut self, change: &NameChange, error: &StepError) {
         if error.effect == Effect::Possible && !change.add.is_empty() {
             self.is_unresolved = true;
@@ -56,10 +63,11 @@ impl Contender {
         }
     }
 
+    /// Replaces `entries` with the entries that the owner id has in the snapshot.
     pub(in crate::backend::session) fn note_entries(&mut self, snapshot: &Snapshot) {
         let mut found = self.own_entries(snapshot);
         for entry in &mut found {
-            // A known entry is kept, because a later read may lack its token.
+            // Keep the earlier copy of a known entry, because only the commit that added it reports its token reliably.
             if let Some(known) = self.entries.iter().find(|own| own.key == entry.key) {
                 entry.clone_from(known);
             }
@@ -75,9 +83,11 @@ impl Contender {
         Ok(self.commit_in_session(&read).await?.1)
     }
 
-    /// Commits a change, and disowns the entries that the owner id still has in a lost session.
+    /// Commits a change. In the snapshot, it disguises any entries that the owner id has left in an earlier, lost
+    /// session.
     ///
-    /// Those end with that session, whatever the proof of this one says. So they count as another caller's.
+    /// Such an entry disappears when its own session expires, however long the current session lasts. So it must never
+    /// become a hold. It gets another owner id here, and the contender waits for it like for any other caller's entry.
     async fn commit_in_session(&mut self, change: &NameChange) -> Result<(bool, Snapshot), StepError> {
         let mut committed = self.session.commit(from_ref(change)).await?;
         let mut snapshot = committed.snapshots.remove(0);
@@ -94,7 +104,8 @@ impl Contender {
         snapshot.entries.iter().filter(is_own).cloned().collect()
     }
 
-    /// An entry that has moved may still have the key that its first session made.
+    /// Whether the entry belongs to the current session. A moved entry may still have the key that its first session
+    /// gave it, so it is recognized by being in `entries`.
     fn is_in_session(&self, entry: &Entry) -> bool {
         self.session.has_added(entry) || self.entries.iter().any(|own| own.key == entry.key)
     }

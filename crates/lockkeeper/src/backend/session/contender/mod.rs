@@ -1,8 +1,17 @@
-//! The task that looks after the entries of one owner id, from its first request until none of them is left.
+//! The *contender*: a background task that owns the entries of one owner id, from the first request to the last
+//! removal.
 //!
-//! The servers expire only whole sessions, so an entry that is forgotten in a live session would block its name for
-//! good. The task therefore finishes each request even if the caller is gone, ends the hold when its lease expires, and
-//! retries a removal until it is certain.
+//! The servers expire only whole sessions. If an entry were forgotten, the heartbeats would keep it alive, and it would
+//! block its name for as long as the session lasts. A caller may drop its future at any time, so it cannot be trusted
+//! with its entries. The contender therefore:
+//!
+//! - finishes each request, even if the caller has gone;
+//! - removes the entries of a hold when its lease expires without a renewal;
+//! - retries a removal until the entries are certainly gone.
+//!
+//! The engine sends the contender the steps of its owner id through a channel. Between steps, a waiting contender
+//! watches the entry ahead of its own, and signals the waiter when the lock is granted. The rules for acquiring are in
+//! `lock.rs` and `semaphore.rs`, as further methods of `Contender`.
 
 mod entries;
 mod waiting_session;
@@ -27,15 +36,18 @@ use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::base::lock;
 use crate::engine::{Acquire, Acquired, Busy, Released, RemovalNotice, Renewed, StepError};
 
-/// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
+/// For how long a retried acquire gets the last result from memory, without a request.
+///
+/// When the contender signals a waiter, it has just learned the result. The waiter's retry falls within this time.
 const RESULT_TTL: Duration = Duration::from_millis(100);
 
-/// How long a hold stays without a watch after its grant, or after a failure. Most holds end sooner, and save a read.
+/// How long a holder waits before it starts to watch its own entries, after the grant or after a failed watch.
 ///
-/// A short lease gets its watch at its first renewal instead.
+/// The watch reveals a forced release, but starting it costs a read. Most holds end sooner, and save that read. With a
+/// short lease, the watch starts after a third of the lease instead.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
-/// How many holders of one keeper start their watch at a time. A burst of them would otherwise delay the heartbeat.
+/// How many holders of one keeper may start their watches at a time. A burst of such reads would delay the heartbeats.
 pub(super) const MAX_HOLDER_CHECKS: usize = 16;
 
 pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
@@ -43,7 +55,7 @@ pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
 /// A step for a contender, with the channel for its reply.
 #[derive(Debug)]
 pub(super) enum ContenderStep {
-    /// The reply comes with its [stamp](Contender::stamp).
+    /// Acquires the object or waits for it. The reply comes with the waiter's [stamp](Contender::stamp).
     Acquire(ReplySender<(Acquired, u64)>),
     /// Reads the entries, and extends the lease if they still exist.
     Renew(Duration, ReplySender<Renewed>),
@@ -57,10 +69,11 @@ pub(super) struct ContenderHandle {
     pub(super) lease_end: Arc<LeaseEnd>,
 }
 
-/// When the lease of a hold ends. It is `None` while the owner id has no hold.
+/// When the lease of a hold ends, or `None` while the owner id has no hold. The engine and the contender share it.
 ///
-/// A background renewal only raises this time, because heartbeats keep the entries and a watch reports their removal.
-/// It is no step, since a step would wait for the contender, and that may wait for a read on a silent connection.
+/// A background renewal only raises this time. It needs no request, because heartbeats keep the entries alive and a
+/// watch reports their removal. The renewal does not go through the contender's channel either. It would have to wait
+/// its turn there, and the contender may be stuck in a read on a silent connection.
 #[derive(Debug, Default)]
 pub(super) struct LeaseEnd(Mutex<Option<Moment>>);
 
@@ -78,7 +91,7 @@ impl LeaseEnd {
         *lock(&self.0) = end;
     }
 
-    /// Ends the lease unless it lasts beyond `now`. Returns its end if it does.
+    /// Ends the lease if it has run out at `now`. Otherwise returns when it ends.
     fn expire(&self, now: Moment) -> Option<Moment> {
         let mut end = lock(&self.0);
         *end = end.filter(|end| *end > now);
@@ -86,41 +99,54 @@ impl LeaseEnd {
     }
 }
 
+/// The state of a contender: whether its owner id holds the object, waits for it, or does neither.
 #[derive(Debug)]
 pub(super) enum Standing {
     /// Neither waiting nor holding. Any entries that are left must be removed.
     Idle,
-    /// With `is_next`, the removal of the watched entry grants the lock.
+    /// The object is busy. The contender has an entry in the queue, unless the caller will not wait.
+    ///
+    /// `is_next` means that only the watched entry is ahead. Its removal then grants the lock without another read.
     Waiting {
         busy: Busy,
         is_next: bool,
     },
+    /// The owner id holds the object, with these fencing tokens.
     Holding(TokenBlock),
 }
 
+/// The state of a contender's task, for as long as it has entries.
 pub(super) struct Contender {
     pub(super) engine: Arc<SessionEngine>,
+    /// The first acquire of the owner id. Later acquires are retries of it.
     pub(super) step: Acquire,
     /// The session of the entries.
     pub(super) session: SessionUse,
-    /// Whether that session is [only for waiting](waiting_session).
+    /// Whether `session` is [only for waiting](waiting_session), so that the entries must move before the grant is
+    /// reported.
     must_move: bool,
+    /// The entries that the owner id is known to have on the servers.
     pub(super) entries: Vec<Entry>,
+    /// The running watch. A waiter watches what it waits for, and a holder watches its own entries.
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
     standing: Standing,
     /// When the servers last confirmed `standing`.
     confirmed: Moment,
-    /// Whether a failed write may have left, or may still leave, other entries than `entries`.
+    /// Whether a write has failed with an unknown outcome. It may have added entries that `entries` lacks, or may still
+    /// do so.
     is_unresolved: bool,
-    /// Whether a try was refused after its request had timed out. A repeat that is already queued gets that refusal.
+    /// Whether a try has found the lock busy, but its request had already timed out, so that the caller missed the
+    /// reply.
     ///
-    /// A refusal can need several round trips. If each repeat started anew, none might end within its time limit.
-    has_unread_refusal: bool,
-    /// When the entries are removed, unless `lease_end` is later by then.
+    /// A retry that is already in the channel then gets that busy reply from memory. Finding a lock busy can take
+    /// several round trips. If each retry started again on a slow server, they might all time out.
+    has_unread_busy: bool,
+    /// When the contender will remove its entries, unless a renewal has raised `lease_end` by then.
     expires: Moment,
     lease_end: Arc<LeaseEnd>,
-    /// When a holder without a watch reads its entries, and watches them.
+    /// When a holder that has no watch will read its entries, and start to watch them.
     next_check: Moment,
+    /// Tells the guard of the current hold that its entries are gone.
     removal: Arc<RemovalNotice>,
 }
 
@@ -145,7 +171,8 @@ pub(super) async fn run(
             },
         }
         lease_end.set(None);
-        // Steps are sent under this lock, so none is lost.
+        // The engine sends steps under this lock. So no step can arrive between the check and the removal, and get
+        // lost.
         let mut contenders = lock(&engine.contenders);
         if steps.is_empty() {
             contenders.remove(&(step.target.name.clone(), step.owner));
@@ -154,7 +181,7 @@ pub(super) async fn run(
     }
 }
 
-/// The lease that the caller has asked for.
+/// The lease that the caller has asked for, without the extra time that covers local hand-offs.
 const fn lease_of(step: &Acquire) -> Duration {
     Duration::from_millis(step.lease.saturating_sub(step.extra_ms))
 }
@@ -171,7 +198,7 @@ impl Contender {
             standing: Standing::Idle,
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,
-            has_unread_refusal: false,
+            has_unread_busy: false,
             expires: Moment::MAX,
             lease_end: Arc::clone(lease_end),
             next_check: Moment::MAX,
@@ -179,7 +206,7 @@ impl Contender {
         }
     }
 
-    /// Runs until no entry is left in the session.
+    /// Handles steps, watch events and timers, until the owner id has no entries left or the session is lost.
     async fn serve(mut self, steps: &mut mpsc::UnboundedReceiver<ContenderStep>) {
         let mut backoff = Backoff::new();
         let engine = Arc::clone(&self.engine);
@@ -214,18 +241,19 @@ impl Contender {
                     self.next_check = self.engine.now().plus(WATCH_DELAY);
                 }
             }
-            self.has_unread_refusal &= !steps.is_empty();
-            if self.entries.is_empty() && !self.is_unresolved && !self.has_unread_refusal {
+            self.has_unread_busy &= !steps.is_empty();
+            if self.entries.is_empty() && !self.is_unresolved && !self.has_unread_busy {
                 return;
             }
             if !self.engine.is_alive(&*self.session) {
                 if self.session.proof().is_gone() {
-                    // The next heartbeat may be far off, and the holder must not wait for it.
+                    // Tell the holder at once. Otherwise it would learn of the loss only at the next heartbeat.
                     self.removal.send();
                 }
                 return self.wake_waiter();
             }
-            // Without a watch only the caller's next step moves a waiter on, and its future may never be polled again.
+            // A waiter without a watch depends on its caller's next step, but the caller's future may never be polled
+            // again. So remove the entry if no step comes within one session timeout.
             if self.watch.is_none() && self.expires == Moment::MAX {
                 self.expires = self.engine.now().plus(self.session.proof().timeout);
             }
@@ -237,7 +265,7 @@ impl Contender {
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
             ContenderStep::Acquire(reply) => {
                 let unread = reply.send(self.acquire().await.map(|acquired| (acquired, self.stamp())));
-                self.has_unread_refusal =
+                self.has_unread_busy =
                     self.step.waiting.is_none() && matches!(unread, Err(Ok((Acquired::Busy(_), _))));
             }
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
@@ -246,10 +274,11 @@ impl Contender {
         }
     }
 
+    /// Performs an acquire step. It asks the servers only if the last result is missing or may be out of date.
     async fn acquire(&mut self) -> Result<Acquired, StepError> {
         let is_fresh = self.engine.now().since(self.confirmed) < RESULT_TTL;
         let is_known = match self.standing {
-            Standing::Idle | Standing::Waiting { .. } if self.has_unread_refusal => true,
+            Standing::Idle | Standing::Waiting { .. } if self.has_unread_busy => true,
             Standing::Idle => false,
             Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
@@ -262,7 +291,8 @@ impl Contender {
         }
         Ok(match &self.standing {
             Standing::Idle => {
-                // A waiter whose grant has just vanished has no watch, so it must ask again at once.
+                // The entries of the grant have just been removed. No watch will wake the waiter, so make it retry at
+                // once.
                 self.wake_waiter();
                 Acquired::Busy(Busy::until(None))
             }
@@ -273,7 +303,8 @@ impl Contender {
                 self.lease_end.raise(self.expires);
                 Acquired::InSession {
                     first_token: tokens.first,
-                    // A fixed lease is long enough for hand-offs only if the step has asked for them.
+                    // Never report more tokens than the step has asked for. More tokens would allow more local
+                    // hand-offs, and a fixed lease has extra time only for those that were requested.
                     block: tokens.size.min(self.step.block),
                     since,
                     session: Arc::clone(self.session.proof()),
@@ -283,7 +314,9 @@ impl Contender {
         })
     }
 
-    /// Asks the servers for the object. A waiter keeps its position if that only fails to read.
+    /// Asks the servers for the object, and updates the standing.
+    ///
+    /// A queued waiter keeps its position after a transient error. After other errors, the entries are removed.
     async fn contend(&mut self) -> Result<(), StepError> {
         if matches!(self.standing, Standing::Idle) {
             self.leave().await?;
@@ -307,7 +340,9 @@ impl Contender {
         }
     }
 
-    /// Orders the waiters of a name as their entries are ordered. It is 0 unless a watch will wake this waiter.
+    /// The *stamp* of a reply: a number that orders the waiters of a name like their entries in the queue.
+    ///
+    /// It is 0 unless the owner id is queued and has a watch that will wake it.
     fn stamp(&self) -> u64 {
         let entry = self
             .entries
@@ -321,6 +356,7 @@ impl Contender {
         matches!(self.standing, Standing::Waiting { .. }) && !self.entries.is_empty()
     }
 
+    /// Changes the standing, and resets the timers that depend on it. If that ends a hold, it tells the guard.
     pub(super) fn set_standing(&mut self, standing: Standing) {
         if matches!(self.standing, Standing::Holding(_)) {
             take(&mut self.removal).send();
@@ -343,6 +379,7 @@ impl Contender {
     /// Reacts to the end of the watch.
     async fn changed(&mut self, event: Result<WatchEvent, StepError>) {
         self.watch = None;
+        // A holder watches its own entries, so a removal means that it has lost the hold.
         let Standing::Waiting { is_next, .. } = self.standing else {
             match event {
                 Ok(WatchEvent::FirstRemoved { .. }) => self.set_standing(Standing::Idle),
@@ -358,13 +395,14 @@ impl Contender {
                     fixed.unwrap_or_else(|| self.session.tokens_at(revision)),
                 ));
             }
-            // If this fails, the waiter's own request reports why.
+            // The error can be dropped. The waiter is woken below, and its retry reports the error if that persists.
             Ok(_) => drop(self.contend().await),
             Err(_) => sleep(MIN_POLL_PAUSE).await,
         }
         self.wake_waiter();
     }
 
+    /// Signals the waiter of this owner id, so that it retries its acquire.
     fn wake_waiter(&self) {
         if let Some(waiter) = self.engine.waiter_signals.get(self.step.owner.as_str()) {
             waiter.message(None);
@@ -378,14 +416,16 @@ impl Contender {
         Ok(self.lease_end.raise(self.engine.now().plus(lease)))
     }
 
-    /// Returns whether the entries of a hold still exist, and watches them from then on.
+    /// Returns whether all entries of the hold still exist, and starts to watch them.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
         let mut snapshot = self.read(false).await?;
-        // Each new holder reads once, and in a burst later acquires wait behind those reads. The read after a failed
-        // write must not count like this, or a store that cannot commit would seem busy for ever.
+        // This read counts as a reply of the store. Each new holder makes one, and in a burst the later acquires wait
+        // behind those reads, which must not look like silence. `read` does not note replies itself, because it also
+        // runs after a failed write. A store that serves reads but cannot commit would then look merely slow for ever.
         self.engine.note_reply();
         if self.own_entries(&snapshot).len() < self.entries.len() {
-            // A deposed primary still answers reads, and lacks the newest entries.
+            // Confirm the loss with a durable read. After a PostgreSQL failover, the old primary still serves plain
+            // reads, although it lacks the newest entries.
             snapshot = self.read(true).await?;
         }
         let own = self.own_entries(&snapshot);
@@ -402,7 +442,8 @@ impl Contender {
         if is_held && self.step.target.spec.kind == ObjectKind::Semaphore {
             self.release_permits().await?;
         }
-        // The removal goes on after a failure, so the caller's retry may find nothing.
+        // The contender keeps retrying the removal after a failure. So the error must say that the release may take
+        // effect, and the caller's retry may find nothing left to release.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
         Ok(Released::of((is_held && all_existed).then_some(0)))
     }

@@ -1,7 +1,10 @@
-//! Lets a caller with a long lease wait in a shorter session.
+//! Lets a caller with a long lease wait in a session with a shorter timeout.
 //!
-//! The entry of a killed waiter stays until its session expires, and blocks a free lock for that long. A holder needs its
-//! long session to outlast a failover, but a waiter does not. So the entry moves to that session only at its turn.
+//! Suppose that a process waits for a lock with a lease of one hour, and is killed. Its entry stays in the queue until
+//! its session expires. In a session of one hour, the entry would block the free lock for up to that hour.
+//!
+//! A holder needs the long session, so that its hold survives an outage, but a waiter does not. So the caller waits in
+//! a session of at most 30 seconds. When its turn comes, one transaction moves its entry to the session of its lease.
 
 use std::slice::from_ref;
 use std::time::Duration;
@@ -16,7 +19,9 @@ use crate::engine::StepError;
 use crate::error::Effect;
 
 impl Contender {
-    /// Like [`request`](Self::request). A caller with a long lease only tries in its own session, and then waits in another.
+    /// Like [`request`](Self::request), but a caller with a long lease waits in a shorter session.
+    ///
+    /// It first tries once in the session of its lease, without waiting, so that a free lock needs no move.
     pub(super) async fn request_in_short_session(&mut self) -> Result<Standing, StepError> {
         if let Some(timeout) = self.shorter_timeout() {
             let waiting = self.step.waiting.take();
@@ -31,7 +36,7 @@ impl Contender {
         self.request().await
     }
 
-    /// The timeout of the session to wait in, unless the present one will do.
+    /// The timeout of the shorter session to wait in. `None` if the contender stays in its current session.
     fn shorter_timeout(&self) -> Option<Duration> {
         let fits_one_commit = self.step.permits as usize <= MAX_ENTRIES_PER_COMMIT;
         let may_change = self.step.waiting.is_some() && !self.must_move && fits_one_commit;
@@ -39,7 +44,8 @@ impl Contender {
         (may_change && timeout < lease_of(&self.step)).then_some(timeout)
     }
 
-    /// Moves the entries of a grant to the session of its lease. If one is gone by now, so is the grant.
+    /// Moves the entries of a grant to the session of the caller's lease. If one of them is gone, the grant is given
+    /// up.
     pub(super) async fn move_to_lease_session(&mut self) -> Result<(), StepError> {
         let target = self.engine.session(lease_of(&self.step)).await?;
         let Committed { is_applied, snapshots } = self.commit_move(&*target).await?;
@@ -60,7 +66,10 @@ impl Contender {
         Ok(())
     }
 
-    /// Repeats the move until its outcome is known. After an error, no live session but the old one has the entries.
+    /// Commits the move in the session `target`, and retries it until its outcome is known.
+    ///
+    /// If this returns an error, the entries cannot end up in a live `target`: the move was ruled out, or `target` is
+    /// lost.
     async fn commit_move(&mut self, target: &dyn Session) -> Result<Committed, StepError> {
         let step = &self.step;
         let change = NameChange::moving(&step.target.name, &step.owner, &self.entries, step.candidate.as_ref());
@@ -73,7 +82,8 @@ impl Contender {
             && self.engine.is_alive(target)
         {
             if !error.is_transient() {
-                // Repeating may never help, as on a full server. Removing the old entries rules the move out too.
+                // Retrying may never succeed, for example on a server that is out of space. So give up the grant, and
+                // remove the old entries. If they all still existed, the move has not run, and cannot run later.
                 self.set_standing(Standing::Idle);
                 if self.session.remove(&change.remove).await == Ok(change.remove.len()) {
                     break;
@@ -85,7 +95,7 @@ impl Contender {
                 Err(error) => Err(error),
             };
         }
-        // A late move could tie these entries to the lost session, so they must never become a hold.
+        // A delayed move could still put these entries into the lost session, so they must never become a hold.
         result.inspect_err(|_| self.set_standing(Standing::Idle))
     }
 }

@@ -1,4 +1,13 @@
-//! Reading and removing, which need no lease. A full etcd grants none.
+//! The calls on etcd that need no session: reading, listing and watching names, and removing entries.
+//!
+//! The engine uses them through the trait `NameAccess`, for example for inspections and forced releases. A session
+//! passes its own removals to this module too.
+//!
+//! A removal is normally a transaction, which deletes the entry's key only if the key still belongs to that entry.
+//!
+//! These calls must also work when etcd is *full*, which means that its database has reached its space quota. A full
+//! etcd grants no lease, so no session can be opened. Older versions then also refuse the transaction of a removal, but
+//! still accept a plain deletion. So a removal falls back to reading the key and then deleting it.
 
 use std::sync::Arc;
 
@@ -59,7 +68,7 @@ impl NameAccess for EtcdClient {
 }
 
 impl EtcdClient {
-    /// Removes as many entries as fit into one transaction.
+    /// Removes entries in one transaction, into which they must all fit. Returns how many of them existed.
     async fn remove_chunk(&self, entries: &[Entry]) -> Result<i64, StepError> {
         if let [entry] = entries {
             return self.remove_one(entry).await;
@@ -81,13 +90,16 @@ impl EtcdClient {
         }
     }
 
-    /// Removes one entry, in a group if there is one.
+    /// Removes one entry, and returns 1 if it existed. The request may share a transaction with others (see
+    /// `group.rs`).
     async fn remove_one(&self, entry: &Entry) -> Result<i64, StepError> {
         let (prefix, _) = self.root.split(entry.key.as_bytes()).unwrap_or_default();
         match self.transact(&[prefix], removal(entry)).await {
             Ok(response) => Ok(response.succeeded.into()),
             Err(error) if is_full(&error) => match self.delete(entry).await? {
-                // The group that filled the server may have deleted it. A retry then finds the slot free.
+                // The key is gone, but the failed transaction may have deleted it: etcd can apply the write that
+                // exceeds its quota, and still reply with an error. So report that error instead of "not found". This
+                // happens only once, because a retry finds the slot already free.
                 0 if self.slots.free(StoredKey::of(entry)) => Err(error),
                 deleted => Ok(deleted),
             },
@@ -95,7 +107,10 @@ impl EtcdClient {
         }
     }
 
-    /// Removes an entry without a transaction. While the server is full, no later entry can take its key after the read.
+    /// Removes an entry from a full server: reads its key, and deletes the key if it still belongs to this entry.
+    ///
+    /// The two requests are not atomic. That is safe while the server is full, because no new entry can take the key
+    /// between them.
     async fn delete(&self, entry: &Entry) -> Result<i64, StepError> {
         let stored = StoredKey::of(entry);
         let found = self.read(RangeRequest::key(stored.key)).await?.kvs.pop();
@@ -106,24 +121,26 @@ impl EtcdClient {
         if !found.is_some_and(is_same) {
             return Ok(0);
         }
-        // A late copy of this request would delete whatever has the key by then.
+        // This deletion has no condition. If it were delayed, it could delete a later entry with the same key. So the
+        // keeper stops reusing its present keys.
         self.slots.reset();
         let key = stored.key.to_owned();
         Ok(self.write(DeleteRequest { key }).await?.deleted)
     }
 }
 
+/// A transaction that deletes the entry's key, if the key still belongs to that entry.
 fn removal(entry: &Entry) -> TxnRequest {
     let deletion = RequestOp::delete(StoredKey::of(entry).key);
     TxnRequest::new(vec![still_exists(entry)], vec![deletion], Vec::new())
 }
 
-/// Whether the server is out of space. Older ones then refuse all transactions, but no plain deletion.
+/// Whether the server is out of space. Older versions then refuse transactions, but still accept a plain deletion.
 const fn is_full(error: &StepError) -> bool {
     matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _))
 }
 
-/// The condition that an entry exists, and not a later one with the same key.
+/// The condition that this very entry still exists. Keys are reused, so the key alone may belong to a later entry.
 pub(super) fn still_exists(entry: &Entry) -> Compare {
     let StoredKey { key, value } = StoredKey::of(entry);
     match value {

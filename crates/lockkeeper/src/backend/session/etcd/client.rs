@@ -1,7 +1,11 @@
-//! Sends requests to one member, and moves to another if it fails.
+//! The etcd client: sends requests to one member of the cluster, and switches to another if that member fails.
 //!
-//! A slow reply may come from a busy cluster, or from a member that is frozen or cut off. So the client probes the
-//! member, and then tries new connections too. It moves only if one of those responds first.
+//! A slow reply may mean that the whole cluster is overloaded, and then switching would not help. It may also mean that
+//! this member is frozen or cut off from the others. To tell the two apart, the client runs a *search*. It first sends
+//! the current member a *probe*, a small read that needs a majority. If the probe is slow too, the client also opens
+//! new connections. It switches only if one of those responds first.
+//!
+//! A connection that the client gives up is *retired*, which fails all its requests and watches.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -28,21 +32,27 @@ use crate::connect::{HostSearch, Race};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
-/// Further requests wait in the client, so that a burst neither floods the member nor runs into the response limit.
+/// The most requests in flight. Further ones wait in the client, so that a burst neither floods the member nor makes
+/// its own requests time out.
 const MAX_IN_FLIGHT: usize = 64;
 
+/// A connection to the cluster that follows failovers. Other files of this folder add methods to it.
 #[derive(Debug)]
 pub(super) struct EtcdClient {
     pub(super) config: Arc<SessionConfig>,
     pub(super) root: KeyRoot,
     pub(super) round_trips: AtomicU64,
     pub(super) this: Weak<Self>,
+    /// The writes that wait to share a transaction.
     pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
+    /// The running watches.
     pub(super) feeds: Arc<Feeds>,
     pub(super) slots: SlotTable,
-    /// The shortest and the longest of the default lease and the timeouts of all sessions so far.
+    /// The shortest and the longest timeout of all sessions so far. Both start at the default lease.
     timeouts: Mutex<(Duration, Duration)>,
+    /// How long recent requests took. On a slow cluster, the reply timeout grows with this time.
     reply_pace: ReplyPace,
+    /// How long the last attempt to connect took, which raises the connect timeout in the same way.
     connect_pace: ReplyPace,
     in_flight: Semaphore,
     current: Mutex<Option<Arc<MemberConnection>>>,
@@ -56,7 +66,7 @@ pub(super) struct QueuedWrite {
     pub(super) request: RequestOp,
     /// The key prefixes of the names that it touches.
     pub(super) prefixes: Vec<String>,
-    /// How many operations it counts as.
+    /// How much of a group's capacity the write takes, in operations.
     pub(super) size: usize,
     pub(super) reply: ReplySender<TxnResponse>,
 }
@@ -82,13 +92,13 @@ impl EtcdClient {
         })
     }
 
-    /// Adapts the time limits to a session with this timeout.
+    /// Adapts the client's timeouts to a new session with this session timeout.
     pub(super) fn serve_session(&self, timeout: Duration) {
         let (shortest, longest) = &mut *lock(&self.timeouts);
         (*shortest, *longest) = (timeout.min(*shortest), timeout.max(*longest));
     }
 
-    /// How long the client waits for a reply before it also tries something else.
+    /// How long the client waits for a reply before it probes the member, and again before it tries other members.
     fn hedge_delay(&self) -> Duration {
         hedge_delay(self.config.options.response_timeout.min(lock(&self.timeouts).0 / 4))
     }
@@ -99,7 +109,7 @@ impl EtcdClient {
             .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).1)
     }
 
-    /// Sends a request that changes no key.
+    /// Sends a request that changes no key. It is safe to retry, so its errors never report a possible effect.
     pub(super) fn read<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
         self.call(request, false).boxed()
     }
@@ -109,7 +119,10 @@ impl EtcdClient {
         self.call(request, true).boxed()
     }
 
-    /// Sends a request. If the member fails early and the request had no effect, the next member gets it.
+    /// Sends a request, and retries it at most once on a new connection.
+    ///
+    /// The retry happens only if the member has failed within the response timeout, and the request certainly had no
+    /// effect.
     async fn call<R: Rpc>(&self, request: R, is_write: bool) -> Result<R::Response, StepError> {
         let mut retry_until = Some(Instant::now() + self.config.options.response_timeout);
         loop {
@@ -119,7 +132,7 @@ impl EtcdClient {
             let sent = Instant::now();
             let error = match self.supervise(&connection, connection.call(&request).boxed()).await {
                 Ok(response) => {
-                    // Only a write shows that the disks are quick again.
+                    // Only a write may shorten the timeout again, because a quick read says nothing about the disks.
                     if is_write {
                         self.reply_pace.note(sent.elapsed());
                     }
@@ -135,7 +148,9 @@ impl EtcdClient {
         }
     }
 
-    /// Runs requests on a connection within the response limit, and retires the connection if it fails.
+    /// Runs requests on a connection with the reply timeout, and retires the connection if its member fails.
+    ///
+    /// While the reply is overdue, it searches for a better member, and fails early if the cluster has a new leader.
     pub(super) async fn supervise<T>(
         &self,
         connection: &MemberConnection,
@@ -147,7 +162,8 @@ impl EtcdClient {
         let timeout = self.reply_timeout();
         let term = connection.term();
         let sent = Instant::now();
-        // Requests that a member forwarded to a lost leader are never answered.
+        // A request that the member has forwarded to the old leader never gets a reply. Each search probes the member,
+        // which reveals a new Raft term, and so a new leader.
         let leader_changed = async {
             sleep(self.hedge_delay()).await;
             while connection.term() == term {
@@ -191,11 +207,12 @@ impl EtcdClient {
                 return result.clone();
             }
             let current = lock(&self.current).clone();
-            // A rebuilt cluster may never respond to an old token, so a failed search discards it.
+            // Reuse the auth token only if the last search succeeded. A rebuilt cluster may never respond to an old
+            // token.
             let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
             let attempt = |candidate| match candidate {
                 0 => check_member(current.clone()).map_ok(Ok).boxed(),
-                // Its failure ends the race too.
+                // `map(Ok)` makes a failure to connect end the race too, instead of waiting for the probe.
                 _ => self.connect(current.as_deref(), token.clone()).map(Ok).boxed(),
             };
             let race = Race::staggered(self.hedge_delay()).run(2, attempt);
@@ -208,7 +225,8 @@ impl EtcdClient {
         })
     }
 
-    /// Tries all addresses of all members, and that of `old` last. A success retires `old`.
+    /// Opens a new connection. It tries all addresses of all members, and the address of `old` last. A success retires
+    /// `old`.
     async fn connect(&self, old: Option<&MemberConnection>, token: AuthToken) -> MemberSearch {
         let started = Instant::now();
         let (shortest, longest) = *lock(&self.timeouts);
@@ -216,7 +234,8 @@ impl EtcdClient {
             .connect_pace
             .connect_timeout(self.config.options.connect_timeout, longest);
         if old.is_some_and(|old| !old.is_retired()) {
-            // A slow member must have the time to answer its probe.
+            // The old member may only be slow. A failure here ends the search, so wait long enough for the reply to its
+            // probe.
             timeout = timeout.max(self.reply_timeout());
         }
         let search = HostSearch {
@@ -224,7 +243,8 @@ impl EtcdClient {
             previous: old.map(|old| &old.address),
             first: 0,
             stagger: self.hedge_delay().min(self.config.options.connect_timeout / 4),
-            // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
+            // An attempt that began during an outage may hang even after the outage has ended. Start further attempts
+            // early enough that the shortest session does not expire in the meantime.
             repeat_after: (shortest / 8).max(NO_REPLY_AFTER),
             timeout,
         };
@@ -232,7 +252,8 @@ impl EtcdClient {
         let result = search.run(open).await;
         self.connect_pace.note(started.elapsed());
         if let Some(old) = old.filter(|old| result.is_ok() && !old.is_retired()) {
-            // After a stall of the whole cluster, both connections respond at about the same time.
+            // After a stall of the whole cluster, both connections respond at about the same time. Give the old one a
+            // moment to win the race, so that its requests and watches are not failed needlessly.
             sleep(self.hedge_delay() / 2).await;
             old.retire(Cause::no_reply(
                 "answer",
@@ -265,13 +286,13 @@ mod tests {
     use crate::backend::session::url::UrlSyntax;
 
     #[test(stores)]
-    async fn a_quick_read_keeps_the_limit_that_a_slow_write_has_raised() {
+    async fn a_quick_read_keeps_the_timeout_that_a_slow_write_has_raised() {
         let server = Ensemble::shared(Store::Etcd).await;
         let url = with_parameters(&server.url_of(&server.addresses()), "connect-timeout=30s");
         let client = EtcdClient::new(&SessionConfig::from_url(&url, &UrlSyntax::ETCD).unwrap());
         client.serve_session(Duration::from_secs(3_600));
         let usual = client.reply_timeout();
-        // A write of this length raises the limit to its maximum, so even a slow read cannot change it.
+        // A write of this length raises the timeout to its maximum, so even a slow read cannot change it.
         client.reply_pace.note(Duration::from_secs(60));
         let raised = client.reply_timeout();
         assert!(raised > usual, "{raised:?}");

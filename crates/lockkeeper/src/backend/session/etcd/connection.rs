@@ -1,4 +1,7 @@
-//! One HTTP/2 connection to one member, and its login.
+//! One gRPC connection to one etcd member, and its login.
+//!
+//! `client.rs` opens these connections, applies the timeouts, and decides when to *retire* one. A retired connection is
+//! never used again, and its pending requests and watches fail.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -28,7 +31,8 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const TLS_PORT_ADVICE: &str = " (check that this is etcd's client port, and whether it requires tls-cert=FILE)";
 const PLAIN_PORT_ADVICE: &str = " (check that this is etcd's client port; if it expects TLS, use etcds://)";
 
-/// The result of a login, which is valid on all members. It is marked as sensitive, so `Debug` hides it.
+/// The token from a login, or `None` without authentication. It is valid on all members. It is marked as sensitive, so
+/// `Debug` hides it.
 pub(super) type AuthToken = Option<AsciiMetadataValue>;
 
 #[derive(Debug)]
@@ -36,11 +40,11 @@ pub(super) struct MemberConnection {
     pub(super) address: HostAddress,
     config: Arc<SessionConfig>,
     grpc: Grpc<Channel>,
-    /// Locked during a login, which costs the server a password hash.
+    /// Locked during a login, so that concurrent requests share one. Each login costs the server a password hash.
     token: Mutex<AuthToken>,
     /// The Raft term of the latest probe; 0 before the first.
     term: AtomicU64,
-    /// Why the connection is no longer used.
+    /// Is set when the connection is retired, with the reason.
     retirement: SetOnce<Cause>,
 }
 
@@ -65,11 +69,13 @@ impl MemberConnection {
             connection.log_in(None).await?;
         }
         connection.probe().await?;
-        connection.refuse_proxy().await?;
+        connection.reject_proxy().await?;
         Ok(connection)
     }
 
-    /// Makes a linearizable read, which needs a leader with a majority. Returns that leader's term, or a later one.
+    /// Checks the member with a linearizable read, which succeeds only if a majority confirms the leader.
+    ///
+    /// Returns the Raft term of that leader, or a later term.
     pub(super) async fn probe(&self) -> Result<u64, StepError> {
         let read = RangeRequest::key(&KeyRoot::new(&self.config.root).fence(0));
         let term = self.call(&read).await?.header.raft_term;
@@ -77,16 +83,19 @@ impl MemberConnection {
         Ok(term)
     }
 
-    /// Fails on etcd's gRPC proxy. Unlike a member, it ignores the id that a client gives to a watch.
+    /// Fails if the server is etcd's gRPC proxy instead of a member.
     ///
-    /// The proxy renews leases by itself, and may answer a keep-alive with the reply to an earlier one.
-    async fn refuse_proxy(&self) -> Result<(), StepError> {
+    /// The proxy renews leases by itself, and may reply to a keep-alive with the result of an earlier one. Its replies
+    /// therefore cannot prove that a session is alive. To recognize it, the client creates a watch with an id of its
+    /// own choice. A member uses that id, but the proxy ignores it.
+    async fn reject_proxy(&self) -> Result<(), StepError> {
         let create = Some(WatchCreateRequest {
             key: KeyRoot::new(&self.config.root).fence(0).into(),
             watch_id: 1,
             ..WatchCreateRequest::default()
         });
-        // The proxy stops at the end of the requests, so that comes only when this function returns.
+        // The proxy stops replying when the stream of requests ends. So `sender` stays alive until this function
+        // returns.
         let (sender, requests) = mpsc::unbounded_channel();
         drop(sender.send(WatchRequest { create, cancel: None }));
         let first = async { self.watch(requests).await?.message().await };
@@ -106,12 +115,12 @@ impl MemberConnection {
         self.term.load(Ordering::Relaxed)
     }
 
-    /// The token for the next connection.
+    /// The current token, which a new connection can reuse to save a login.
     pub(super) fn token(&self) -> AuthToken {
         self.token.try_lock().ok()?.clone()
     }
 
-    /// Sends a request without a time limit. If the token has expired, it logs in and sends the request again.
+    /// Sends a request without a timeout. If the token has expired, it logs in and sends the request again.
     pub(super) async fn call<R: Rpc>(&self, request: &R) -> Result<R::Response, StepError> {
         let token = self.token.lock().await.clone();
         let mut result = self.send(request.clone(), token.clone()).await;
@@ -147,7 +156,7 @@ impl MemberConnection {
         Ok(grpc)
     }
 
-    /// Replaces the token `rejected`, unless another request has done so.
+    /// Logs in to replace the token `rejected`, unless another request has already replaced it. Returns the new token.
     async fn log_in(&self, rejected: AuthToken) -> Result<AuthToken, StepError> {
         let mut token = self.token.lock().await;
         if *token != rejected {
@@ -163,7 +172,8 @@ impl MemberConnection {
         };
         *token = match self.send(request, None).await {
             Ok(response) => response.token.parse().ok(),
-            // Clients get their passwords before an operator enables authentication.
+            // This is not an error, because an operator gives the clients their passwords before enabling
+            // authentication.
             Err(status) if status.message().ends_with("authentication is not enabled") => None,
             Err(status) => return Err(StepError::none(self.error(&status).cause)),
         };
@@ -171,6 +181,7 @@ impl MemberConnection {
         Ok(token.clone())
     }
 
+    /// Converts a gRPC status. If the server may not be etcd at all, it adds advice about the port.
     pub(super) fn error(&self, status: &Status) -> StepError {
         let mut error = status::to_error(&self.address.to_string(), status);
         // The port accepted the connection, but has never responded like etcd.
@@ -183,7 +194,7 @@ impl MemberConnection {
         error
     }
 
-    /// Fails all requests and watches on this connection.
+    /// Retires the connection, which fails all its requests and watches.
     pub(super) fn retire(&self, cause: Cause) {
         if !self.is_retired() {
             tracing::debug!(member = %self.address, ?cause, "leaving a member");
@@ -204,7 +215,7 @@ impl MemberConnection {
 fn with_metadata<T>(message: T, token: AuthToken) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
-    // A member without a leader then refuses the request, instead of keeping it waiting.
+    // With this header, a member that has no leader refuses the request at once, instead of keeping it waiting.
     metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
     if let Some(token) = token {
         metadata.insert("token", token);

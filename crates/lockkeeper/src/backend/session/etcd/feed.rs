@@ -1,7 +1,11 @@
-//! The watch stream of a client, which keeps one [mirror](super::mirror) current for each name that is watched.
+//! The watch stream of a client, which keeps one [mirror](super::mirror) current for each watched name.
 //!
-//! The server handles a watch that starts in the past only every 100 ms. So each watch starts at the present, and the
-//! keys are read after that.
+//! A mirror is a local copy of a name's keys. A *feed* is one etcd watch together with its mirror. All feeds of a
+//! client share one gRPC stream, which runs while there are any. If the stream breaks, all mirrors end, and the next
+//! subscriber starts a new stream.
+//!
+//! etcd could start a watch at the revision of an earlier read, but it serves such a watch only every 100 ms. So each
+//! watch starts at the present, and the mirror's keys are read once the server has confirmed the watch.
 
 use std::convert::Infallible;
 use std::mem;
@@ -23,7 +27,9 @@ use crate::base::lock;
 use crate::base::task;
 
 impl Feeds {
-    /// Returns the mirror of a name's prefix. It ends if the stream breaks, or if the server cancels a watch.
+    /// Returns the mirror of a name's prefix, and starts a watch for it if necessary.
+    ///
+    /// The mirror ends if the stream breaks, or if the server cancels any watch on the stream.
     pub(super) fn subscribe(self: &Arc<Self>, client: &Arc<EtcdClient>, prefix: &str) -> Arc<KeyMirror> {
         let table = &mut *lock(&self.0);
         if let Some(feed) = table.feed_of(prefix) {
@@ -69,6 +75,7 @@ impl Feeds {
         *lock(&self.0) = FeedTable::default();
     }
 
+    /// Opens the stream, and delivers its responses to the mirrors until it fails.
     async fn receive(
         &self,
         client: &Arc<EtcdClient>,
@@ -82,7 +89,10 @@ impl Feeds {
         Err(Status::unavailable("closed by the server"))
     }
 
-    /// Returns when no watch is left, when the stream has stalled, or when no member responds.
+    /// The stream's periodic upkeep: cancels unused watches, and probes the member if the stream is silent.
+    ///
+    /// Returns when the stream should end: no watch is left, a mirror has waited in vain for events, or no member
+    /// responds.
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(PING_INTERVAL).await;
@@ -104,10 +114,12 @@ impl FeedTable {
         feed.filter(|feed| !feed.mirror.has_ended())
     }
 
+    /// Handles one response of the stream. When a watch is confirmed, this starts to load its mirror.
     fn deliver(&mut self, client: &Arc<EtcdClient>, response: WatchResponse) -> Result<(), Status> {
         self.has_responded = true;
         let feed = self.feeds.get(&response.watch_id);
-        // The stream's token has expired, or a compaction has overtaken the watch. A new stream mends both.
+        // The server has cancelled a watch: the stream's auth token has expired, or a compaction has removed events
+        // that the watch had yet to report. A new stream fixes both.
         if response.canceled && (response.created || feed.is_some()) {
             return Err(Status::cancelled(response.cancel_reason));
         }

@@ -1,4 +1,6 @@
-//! The watches that a client has on its [stream](super::feed).
+//! The table of the watches that a client has on its [watch stream](super::feed).
+//!
+//! This file has only the data. The code that uses it is in `feed.rs`.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,10 +11,12 @@ use super::mirror::KeyMirror;
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
+/// The watch of one name, with the local copy of the name's keys. Dropping it ends that copy.
 #[derive(Debug)]
 pub(super) struct Feed {
     pub(super) mirror: Arc<KeyMirror>,
-    /// Whether there was a new subscriber since the last upkeep. A busy name thus keeps its watch between two waits.
+    /// Whether the feed got a new subscriber since the stream's last periodic check for unused watches. Such a feed is
+    /// kept, so a contended name does not lose its watch between two waits.
     pub(super) is_recent: bool,
 }
 
@@ -24,12 +28,14 @@ impl Drop for Feed {
 
 #[derive(Debug, Default)]
 pub(super) struct FeedTable {
-    /// The requests of the stream, while one runs.
+    /// Sends requests on the stream. `None` while no stream runs.
     pub(super) requests: Option<mpsc::UnboundedSender<WatchRequest>>,
+    /// The watch id for each key prefix.
     pub(super) ids: HashMap<String, i64>,
+    /// The feeds by watch id.
     pub(super) feeds: HashMap<i64, Feed>,
     pub(super) last_id: i64,
-    /// Whether a response has arrived since the last upkeep.
+    /// Whether the stream has delivered a response since its last periodic check.
     pub(super) has_responded: bool,
 }
 

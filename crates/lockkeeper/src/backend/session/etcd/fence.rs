@@ -1,8 +1,12 @@
-//! Keeps an unanswered transaction from taking effect later.
+//! Stops a session's unanswered transactions from taking effect later. This implements `Session::settle` on etcd.
 //!
-//! A frozen member may propose a transaction long after the client gave up. So each transaction requires that the
-//! session's fence key was not written after a revision, and writing that key invalidates all earlier ones. The key
-//! exists only in a session that has needed it.
+//! A frozen member may pass on a transaction long after the client has given up on it. That transaction could add an
+//! entry that no task knows of.
+//!
+//! So each session has a *fence key*, and each of its transactions has the condition that this key has not been written
+//! since the revision that the client last saw. To invalidate all earlier transactions, the client simply writes the
+//! key. The key does not exist until the session first needs to do that. This fence has nothing to do with fencing
+//! tokens.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -10,21 +14,23 @@ use super::client::EtcdClient;
 use super::messages::{Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use crate::engine::StepError;
 
-/// How often a transaction is sent if the fence keeps moving because of other requests.
+/// How often a transaction is sent at most, if it keeps failing because other requests have written the fence key.
 const MAX_SENDS: usize = 4;
 
+/// The fence of one session. All transactions that write in the session go through it.
 #[derive(Debug)]
 pub(super) struct SessionFence {
     key: String,
-    /// The session's current lease. It replaces the lease of each write when that is sent.
+    /// The session's current lease. Each write that has a lease gets this one at the moment when it is sent.
     lease: AtomicI64,
-    /// The revision of the key's last known write, or 0.
+    /// The revision at which the fence key was last known to be written, or 0 if it never was.
     written: AtomicI64,
-    /// The highest value of `written` with which a transaction went unanswered, or -1.
+    /// The highest value of `written` with which a transaction went unanswered, or -1. If it equals `written`, such a
+    /// transaction can still take effect.
     unanswered: AtomicI64,
 }
 
-/// Marks a transaction as unanswered if it is dropped while `is_open`.
+/// A drop guard for one transaction. It records the transaction as unanswered, unless `finish` has seen a final result.
 struct FencedRequest<'a> {
     fence: &'a SessionFence,
     written: i64,
@@ -64,7 +70,11 @@ impl SessionFence {
         self.lease.swap(lease, Ordering::Relaxed)
     }
 
-    /// Makes the `writes` if all `conditions` hold, and then the `reads` in any case, all under the `prefixes` of names.
+    /// Sends a fenced transaction: the `writes` run if all `conditions` hold, and the `reads` run afterwards in any
+    /// case.
+    ///
+    /// `prefixes` are the key prefixes of all names that the transaction touches. If the fence key has been written in
+    /// the meantime, the transaction is sent again.
     pub(super) async fn transact(
         &self,
         client: &EtcdClient,
@@ -100,7 +110,10 @@ impl SessionFence {
         Ok(())
     }
 
-    /// Invalidates all transactions that were sent before. A late copy of this request has no effect either.
+    /// Invalidates all transactions that were sent so far, by writing the fence key.
+    ///
+    /// This write is fenced too. So if it is delayed itself, it cannot invalidate transactions after a newer write of
+    /// the key.
     pub(super) async fn invalidate(&self, client: &EtcdClient) -> Result<(), StepError> {
         let written = self.written.load(Ordering::Relaxed);
         let writes = [RequestOp::put(self.key.clone(), "", self.lease()), self.read()];
@@ -108,6 +121,8 @@ impl SessionFence {
         Ok(())
     }
 
+    /// Builds a transaction with the fence's condition. The failure branch also reads the fence key, which shows
+    /// whether the fence was the reason.
     fn request(&self, written: i64, conditions: &[Compare], writes: &[RequestOp], reads: &[RequestOp]) -> TxnRequest {
         let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
         let mut success = [writes, reads].concat();
@@ -121,7 +136,8 @@ impl SessionFence {
         RequestOp::read(RangeRequest::key(&self.key))
     }
 
-    /// Takes the fence key from the end of a response, and returns when it was written.
+    /// Removes the read of the fence key from the end of a response. Records and returns the revision of the key's last
+    /// write.
     fn learn(&self, response: &mut TxnResponse) -> i64 {
         let stored = response.responses.pop().and_then(|last| last.range?.kvs.pop());
         let written = stored.map_or(0, |stored| stored.mod_revision);

@@ -1,8 +1,11 @@
-//! Sends a [group](crate::backend::session::grouping) of writes as one transaction.
+//! Sends the writes of concurrent callers as one etcd transaction: a [group](crate::backend::session::grouping).
 //!
-//! A write has the same result in a group as alone. Each is nested, with its own conditions and its own
-//! [fence](super::fence). A group has at most one write for each name, so the changes of a name never share a revision.
-//! If the server refuses a whole group, each write is sent again alone.
+//! A write must have the same result in a group as it has alone:
+//!
+//! - Each write is a nested transaction, with its own conditions and its own [fence](super::fence).
+//! - A group has at most one write for each name. All writes of a group get the same revision, and revisions serve as
+//!   queue positions and fencing tokens, so two writes of one name must not share one.
+//! - If the server refuses a whole group, each write is sent again alone.
 
 use std::sync::Arc;
 
@@ -22,14 +25,18 @@ use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
-/// Writes wait for a group only behind this many requests. With fewer, waiting would cost more than the group saves.
+/// Writes start to wait for a group once this many requests are in flight. With fewer, waiting would cost more than
+/// grouping saves.
 const MAX_SENDERS: usize = 8;
 
-/// The operations of a group. The rest of the limit is for the lists of the nested transactions.
+/// The most operations in one group. etcd's limit also counts the operations within a nested transaction, so half of it
+/// is left for those.
 const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
-/// A write counts as one operation for this many bytes. A group thus stays below the 512 KiB that gRPC always accepts,
-/// and a server with a low `--max-request-bytes` refuses it in a way that proves that it had no effect.
+/// A large write counts as one operation for each this many bytes.
+///
+/// That keeps a group below 512 KiB, which etcd's gRPC layer always accepts. If the group exceeds a low
+/// `--max-request-bytes`, etcd itself then refuses it, with an error which proves that nothing was written.
 const BYTES_PER_OPERATION: usize = 2_048;
 
 #[derive(Default)]
@@ -55,9 +62,9 @@ impl Group for WriteGroup {
 }
 
 impl EtcdClient {
-    /// Sends a transaction, which must touch no other names than those with these prefixes.
+    /// Sends a transaction, possibly in a group. `prefixes` must have the key prefixes of all names that it touches.
     ///
-    /// It may be sent after its future was dropped.
+    /// Dropping the future does not withdraw the transaction, which may still be sent afterwards.
     pub(super) async fn transact(&self, prefixes: &[&str], request: TxnRequest) -> Result<TxnResponse, StepError> {
         let request = RequestOp::transaction(request);
         let size = request
@@ -78,7 +85,8 @@ impl EtcdClient {
     fn enqueue(&self, write: QueuedWrite) {
         let mut grouping = lock(&self.grouping);
         let mut size = write.size;
-        // A group that cannot take this write gains nothing by waiting, so it gets a sender of its own.
+        // If this write cannot join the writes that are already waiting, their group is complete. Waiting longer would
+        // gain nothing, so an extra sender starts, beyond `MAX_SENDERS`.
         let completes_group = grouping.waiting.iter().rev().any(|other| {
             size += other.size;
             size > GROUP_CAPACITY || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
@@ -89,6 +97,7 @@ impl EtcdClient {
         }
     }
 
+    /// The task of one sender: sends group after group, for as long as it is needed.
     async fn send_groups(self: Arc<Self>) {
         loop {
             let group = lock(&self.grouping).fill(WriteGroup::default());
@@ -103,7 +112,8 @@ impl EtcdClient {
         }
     }
 
-    /// Returns the writes that must be sent again alone.
+    /// Sends the writes as one transaction, and replies to their callers. Returns the writes that must be sent again
+    /// alone.
     async fn send_group(&self, writes: Vec<QueuedWrite>) -> Vec<QueuedWrite> {
         let requests = writes.iter().map(|write| write.request.clone()).collect();
         match self.write(TxnRequest::authorised(requests)).await {
@@ -115,7 +125,8 @@ impl EtcdClient {
                     drop(write.reply.send(nested.ok_or_else(incomplete_reply)));
                 }
             }
-            // The cause may be the name of any one write, or the size of the group.
+            // The server may have refused the group for its size, or because of one write, such as one without
+            // permission for its name. The other writes must not fail for that.
             Err(error) if error.effect == Effect::None && matches!(error.cause, Cause::Refused(..)) => return writes,
             Err(error) => (writes.into_iter()).for_each(|write| drop(write.reply.send(Err(error.clone())))),
         }

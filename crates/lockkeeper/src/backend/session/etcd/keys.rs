@@ -1,23 +1,33 @@
-//! The keys on etcd. If the URL has a path, each of them starts with it and a slash.
+//! The format of Lockkeeper's keys on etcd: builds the keys and values of new entries, and parses those that are read.
 //!
-//! | key | value | lease |
-//! |---|---|---|
-//! | `NAME/KEEPER-SLOT` | `LEASE-NUMBER-ROLE-OWNER` | the session |
-//! | `NAME/LEASE-NUMBER-ROLE-OWNER` | the text of a candidate or a process | the session |
-//! | `NAME:lockkeeper_mark/0-0-mark-` | the mark of a job | its own |
-//! | `NAME/lockkeeper_record` | the record's text | none, or the session for an unused barrier |
-//! | `lockkeeper_session:LEASE` | empty | the session |
+//! Everything that belongs to a name lies under the *prefix* `NAME/`. If the URL has a path, that path and a slash come
+//! first. For example, with the URL `etcd://host/locks`, a holder of the mutex `order` has a key such as
+//! `/locks/order/9f3c-0`.
 //!
-//! `LEASE` is the first lease of the session that added the key. After an election or a move, the key has another lease.
-//! `NUMBER` is unique in that session.
+//! | what | key | value | attached to the lease of |
+//! |---|---|---|---|
+//! | most entries | `NAME/KEEPER-SLOT` | the description | the session |
+//! | a candidate or a process | `NAME/DESCRIPTION` | its text | the session |
+//! | a job's mark | `NAME:lockkeeper_mark/0-0-mark-` | the mark | the mark itself |
+//! | a record | `NAME/lockkeeper_record` | its text | none; the session for a vacant barrier |
+//! | a session's fence (`fence.rs`) | `lockkeeper_session:LEASE` | empty | the session |
 //!
-//! Keys of the first form are [used again](super::slots). The engine needs a unique [`Entry::key`], so for such an entry
-//! that is `KEY=VALUE`. A candidate has a key of the second form, because Go's client shows its value as the leader.
+//! The *description* of an entry is `LEASE-NUMBER-ROLE-OWNER`, where `OWNER` is the owner id. `LEASE` is the first
+//! lease of the session that added the entry, and `NUMBER` is unique in that session. So no two entries have the same
+//! description. `LEASE` only identifies the session: after a leader election or a move to another session, the key is
+//! attached to a different lease.
 //!
-//! An entry's position is its create revision, as in Go's `concurrency` package. After an upgrade or downgrade it is
-//! stored with the role instead, as `ROLE@POSITION`. Readers and writers are under `NAME/read/` and `NAME/write/`, like
-//! those of Go's experimental `RWMutex`. That recipe cannot share a name with them, because it orders keys by their last
-//! write, and a change of the lease is one.
+//! `KEEPER` is a random id of the keeper, and `SLOT` is a small number. The keeper [reuses these keys](super::slots)
+//! for later entries. The engine needs a unique [`Entry::key`], so for such an entry that field is `KEY=VALUE`. A
+//! candidate cannot use a slot, because its value must be its text, which etcd's Go client shows as the leader.
+//!
+//! An entry's position in the queue is the create revision of its key, as in the Go client's `concurrency` package. An
+//! upgrade or downgrade must keep the position of an older entry. Its description therefore has `ROLE@POSITION` in
+//! place of `ROLE`.
+//!
+//! Readers and writers lie in the *folders* `NAME/read/` and `NAME/write/`, like those of Go's experimental `RWMutex`.
+//! Even so, that `RWMutex` cannot share a name with Lockkeeper. It orders keys by their last write, and attaching a key
+//! to a new lease counts as a write.
 
 use super::messages::KeyValue;
 use crate::backend::session::path::{escape, unescape};
@@ -30,7 +40,7 @@ const RECORD: &str = "lockkeeper_record";
 const READERS: &str = "read/";
 const WRITERS: &str = "write/";
 
-/// The role of a semaphore's waiter, which the number of permits follows.
+/// The role of a semaphore's waiter in a description. The number of permits follows it, as in `applicant3`.
 const APPLICANT: &str = "applicant";
 
 /// Separates the key from the value in the [`Entry::key`] of an entry in a slot.
@@ -40,11 +50,12 @@ const VALUE_SEPARATOR: char = '=';
 #[derive(Clone, Copy)]
 pub(super) struct StoredKey<'a> {
     pub(super) key: &'a str,
-    /// The value that tells the entry from others in the same slot. `None` if the key has no slot.
+    /// The value that distinguishes the entry from others that use the same key. `None` if the key is not a slot.
     pub(super) value: Option<&'a str>,
 }
 
 impl<'a> StoredKey<'a> {
+    /// Splits the engine's `Entry::key` into the key on the server and, for a slot, the value.
     pub(super) fn of(entry: &'a Entry) -> Self {
         let in_slot = entry.key.rsplit_once(VALUE_SEPARATOR);
         match in_slot.filter(|(key, value)| !entry.is_foreign && is_slot(last_part(key)) && !value.contains('/')) {
@@ -60,7 +71,7 @@ impl<'a> StoredKey<'a> {
     }
 }
 
-/// The start of all keys.
+/// The start of all keys: the URL's path and a slash, or nothing if the URL has no path.
 #[derive(Debug)]
 pub(super) struct KeyRoot(String);
 
@@ -80,7 +91,8 @@ impl KeyRoot {
 
     /// The start of the keys of all names that begin with `start`.
     pub(super) fn prefix_of_names(&self, start: &str) -> String {
-        // Dots are escaped only if they are the whole name.
+        // The names `.` and `..` are escaped, but other names that start with dots are not. Without the trailing dots,
+        // the prefix covers both cases.
         self.0.clone() + &escape(start.trim_end_matches('.'))
     }
 
@@ -116,12 +128,12 @@ pub(super) fn record_key(prefix: &str) -> String {
     [prefix, RECORD].concat()
 }
 
-/// The key of a job's mark. It has the form of an entry without a session, a number and an owner id.
+/// The key of a job's mark. It has the form of a description, with 0 for the lease and the number, and no owner id.
 pub(super) fn mark_key(prefix: &str) -> String {
     format!("{prefix}0-0-{}-", Role::Mark.word())
 }
 
-/// The value of that key. All marks have the same width, so that the server can compare them as bytes.
+/// The value of a mark's key. All marks have the same number of digits, so that the server can compare them as bytes.
 pub(super) fn mark_value(start: i64) -> String {
     format!("{start:014}")
 }
@@ -136,12 +148,14 @@ pub(super) fn folder(prefix: &str, role: Role) -> String {
     [prefix, folder].concat()
 }
 
-/// Whether entries with this role are stored in slots. The others need their value for a text.
+/// Whether entries with this role are stored in slots. A slot's value is the description, so roles that store a text or
+/// a mark in their value cannot use one.
 pub(super) const fn uses_slots(role: Role) -> bool {
     !matches!(role, Role::Candidate | Role::Process | Role::Mark)
 }
 
-/// Describes a new entry, as its value or as the end of its key. `number` must be unique in the session.
+/// The description of a new entry, which becomes its value or the end of its key. `number` must be unique in the
+/// session.
 pub(super) fn description(lease: i64, number: u64, entry: &NewEntry) -> String {
     let mut role = match entry.role {
         Role::Applicant(permits) => format!("{APPLICANT}{permits}"),
@@ -178,7 +192,8 @@ fn is_slot(last: &str) -> bool {
 pub(super) enum ParsedKey {
     Entry(Entry),
     Record(ObjectRecord),
-    /// Data of another application, or locks with a longer path. It must be neither waited for nor removed.
+    /// Data of another application, or the locks of a keeper whose URL has a longer path. It is neither waited for nor
+    /// removed.
     Unrelated,
 }
 
@@ -191,6 +206,7 @@ impl ParsedKey {
     }
 }
 
+/// Interprets a key that lies under the `prefix` of a name. Any key with a lease can be an entry of another library.
 pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     let key = String::from_utf8(stored.key).unwrap_or_default();
     let text = String::from_utf8_lossy(&stored.value).into_owned();
@@ -205,7 +221,8 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     let last = without_folder(rest);
     let in_slot = is_slot(last).then(|| parse_own(&text)).flatten();
     let own = in_slot.or_else(|| parse_own(last));
-    // Such a key lies deeper below the name than its own entries do.
+    // Only readers and writers belong in a folder. Any other key that lies deeper below the prefix is not an entry of
+    // this name. It may belong to a keeper whose URL has a longer path.
     let has_no_folder = own.is_some_and(|(role, ..)| !matches!(role, Role::Reader | Role::Writer));
     if last.contains('/') || (has_no_folder && last != rest) {
         return ParsedKey::Unrelated;
@@ -255,6 +272,7 @@ fn parse_own(description: &str) -> Option<(Role, Option<i64>, &str)> {
     Some((role, position, owner))
 }
 
+/// Guesses the role of another library's entry. In Go's client, a mutex has an empty value, and a candidate has a text.
 fn foreign_role(rest: &str, text: &str) -> Role {
     match text {
         _ if rest.starts_with(READERS) => Role::Reader,

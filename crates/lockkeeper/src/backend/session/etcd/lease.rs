@@ -1,11 +1,16 @@
-//! The deadline rule: which replies prove that etcd keeps a session's keys.
+//! Renews the etcd lease of a session, and decides which replies prove that the session is alive.
 //!
-//! A leader renews a lease without asking the others, even after they have replaced it. So a renewal counts only if a
-//! majority confirms the same term. Any later leader then restarts the timeout after the request was sent.
+//! A holder's deadline depends on that proof. A successful keep-alive is not enough, for two reasons. (A *term* is
+//! Raft's number for the reign of one leader.)
 //!
-//! A leader that was frozen has missed the renewals at its successor. On waking it may revoke the lease, and the others
-//! accept that (seen in etcd 3.4.23 and 3.7.4). So a renewal also counts only in the term in which the lease was
-//! granted. After an election the session moves its keys to a new lease, which no former leader has timed.
+//! First, a leader renews a lease without asking the other members, even after they have replaced it. So each
+//! keep-alive is sent together with a read that needs a majority, and counts only if both report the same term. Any
+//! later leader is then elected after the keep-alive was sent, and a new leader restarts the timeouts of all leases.
+//!
+//! Second, a leader that was frozen has missed the renewals that went to its successor. When it wakes up, it may revoke
+//! the lease as expired, and the other members accept that (seen in etcd 3.4.23 and 3.7.4). So a renewal counts only in
+//! the term in which the lease was granted. After an election, the session moves its keys to a new lease, for which no
+//! former leader has a timer.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -28,7 +33,7 @@ use crate::engine::{SessionProof, StepError};
 /// The longest lease that etcd grants.
 const MAX_TTL_SECONDS: u64 = 9_000_000_000;
 
-/// The lease of a session, which is replaced after each election.
+/// The etcd lease of a session. It is replaced by a new one after each leader election.
 #[derive(Debug)]
 pub(super) struct SessionLease {
     pub(super) proof: Arc<SessionProof>,
@@ -39,6 +44,7 @@ pub(super) struct SessionLease {
     origin: Mutex<LeaseOrigin>,
 }
 
+/// When the current lease was granted, and which leases it replaces.
 #[derive(Debug)]
 struct LeaseOrigin {
     /// The term in which the current lease was granted, or an earlier one.
@@ -103,7 +109,7 @@ impl SessionLease {
         // A transaction that is still on its way could add a key to the old lease.
         self.fence.invalidate(client).await?;
         let found = client.read(TimeToLiveRequest { id: old, keys: true }).await?;
-        // A former leader would not know all keys.
+        // Check that the list came from the current leader. A former leader might not know all keys.
         let connection = client.connection().await?;
         if client.supervise(&connection, connection.probe().boxed()).await? != term {
             return Err(leader_changed());
@@ -117,11 +123,14 @@ impl SessionLease {
             let moves = keys.iter().map(move_key).collect();
             client.write(TxnRequest::of(moves)).await?;
         }
-        // This fails if the lease has ended, and taken some of its keys along. Unlike a revocation, it can be repeated.
+        // Check that the old lease has outlasted the move. If it had expired, it could have deleted keys before they
+        // were moved. Attaching a key to the old lease fails in that case. Revoking the lease would show the same, but
+        // could not be retried after a lost reply.
         let check = RequestOp::put(client.root.fence(self.fence.lease()), "", old);
         client.write(TxnRequest::of(vec![check])).await.map(drop)
     }
 
+    /// Marks the session as gone and fails, unless `is_alive`.
     fn require_alive(&self, is_alive: bool) -> Result<(), StepError> {
         if is_alive {
             return Ok(());
@@ -143,7 +152,7 @@ fn leader_changed() -> StepError {
     StepError::not_sent("the leader changed")
 }
 
-/// The request for a lease of at least `length`. It may be repeated, because an unused lease just expires.
+/// The request for a lease of at least `length`. It is safe to retry, because an unused lease just expires.
 pub(super) fn grant(length: Duration) -> GrantRequest {
     let seconds = length.as_secs().saturating_add(u64::from(length.subsec_nanos() > 0));
     GrantRequest {

@@ -1,7 +1,8 @@
-//! The mark of a job: one key, on a lease of its own that expires it.
+//! Writes the mark of a scheduled job on etcd: one key with a lease of its own, which expires the mark.
 //!
-//! Each write uses the same key, because etcd keeps deleted keys in its index until a compaction, and a read of the
-//! prefix would walk them all. The lease of the earlier write is left without a key, and expires by itself.
+//! All marks of a job use the same key. etcd keeps deleted keys in its index until a compaction, so a new key for each
+//! run would slow down reads. Each write attaches the key to a new lease. The previous lease is left without a key, and
+//! expires by itself.
 
 use std::time::Duration;
 
@@ -14,15 +15,18 @@ use crate::engine::StepError;
 use crate::error::Effect;
 
 impl EtcdClient {
+    /// Stores the mark `start` for at least `ttl`, unless the name already has a higher mark.
     pub(super) async fn add_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
         let lease = self.read(grant(ttl)).await?.id;
         let (key, value) = (mark_key(&self.root.prefix(name)), mark_value(start));
-        // The comparison fails for a missing key, so the write belongs into that branch.
+        // In etcd, any comparison of a value fails if the key is missing. So the transaction asks whether the stored
+        // mark is higher, and writes in its failure branch, which also covers a missing key.
         let is_higher = Compare::value_above(&key, &value);
         let request = TxnRequest::new(vec![is_higher], Vec::new(), vec![RequestOp::put(key, &value, lease)]);
         let written = self.write(request).await;
         if written.as_ref().is_err_and(|error| error.effect == Effect::None) {
-            // Otherwise each retry would leave a lease behind, for up to three periods.
+            // The new lease is unused. Revoke it, or each retry would leave a lease behind for up to three periods of
+            // the job.
             drop(revoke(self, lease).await);
         }
         written.map(drop)

@@ -1,4 +1,4 @@
-//! The two requests in which a member describes itself. Only the doctor sends them.
+//! Asks one etcd member for its status and for the list of members. Only the doctor (`doctor/`) uses this module.
 
 use std::sync::Arc;
 

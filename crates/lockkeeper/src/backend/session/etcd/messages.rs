@@ -1,10 +1,11 @@
-//! The messages of etcd's gRPC API, with only the fields in use.
+//! The protobuf messages of etcd's gRPC API, written by hand with only the fields that Lockkeeper uses.
 //!
-//! A `oneof` is written as optional fields, which are the same on the wire.
+//! The tags are those of etcd's `rpc.proto` and `kv.proto`, which document the fields. A `oneof` is written as several
+//! optional fields, which have the same encoding.
 
 use prost::Message;
 
-/// A request with one response.
+/// A request of the API, with the type of its single response and the path of its gRPC method.
 pub(super) trait Rpc: Message + Clone + 'static {
     type Response: Message + Default + 'static;
     const PATH: &'static str;
@@ -86,7 +87,7 @@ pub(super) struct RangeResponse {
     pub(super) kvs: Vec<KeyValue>,
     #[prost(bool, tag = "3")]
     pub(super) more: bool,
-    /// The keys in the range, whatever the limit and the filters leave of them.
+    /// The number of all keys in the range, including those that the limit or a filter has left out of `kvs`.
     #[prost(int64, tag = "4")]
     pub(super) count: i64,
 }

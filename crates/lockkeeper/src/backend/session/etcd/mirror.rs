@@ -1,7 +1,11 @@
-//! A copy of the keys of one name, which a watch keeps current.
+//! A *mirror*: a local copy of the keys of one name, which an etcd watch keeps current (see `feed.rs`).
 //!
-//! All waiters and holders of a keeper share it. It wakes only those whose entries have changed, and it stands in for
-//! reading a long queue.
+//! All local waiters and holders of the name share one mirror. It serves two purposes:
+//!
+//! - It implements their watches, and wakes only those callers whose watched entries have changed.
+//! - It replaces reading a long queue from the server. A request then fetches only a *census*, which is mainly the
+//!   number of keys. The caller waits until the mirror has caught up with that census, and reads the keys from the
+//!   mirror.
 
 use std::mem::take;
 use std::sync::Mutex;
@@ -25,6 +29,7 @@ use crate::engine::{Cause, StepError};
 pub(super) struct KeyMirror {
     pub(super) prefix: String,
     state: Mutex<MirroredKeys>,
+    /// Is notified when events were applied, and when the mirror ends.
     progress: Notify,
 }
 
@@ -33,29 +38,40 @@ struct MirroredKeys {
     phase: MirrorPhase,
     /// The revision of `keys`, or 0 until they are loaded. Only a change of this name raises it.
     revision: i64,
-    /// The revision of the session's last write under the name.
+    /// The revision of this client's last write under the name. A read waits until the mirror includes that write.
     written: i64,
+    /// Each key with its stored value, and the parsed entry if it is one.
     keys: HashMap<Vec<u8>, (KeyValue, Option<Entry>)>,
-    /// Each sender is dropped at the next change of its key.
+    /// Wakes the callers that watch a key. The sender is dropped at the next change of that key.
     wakers: HashMap<Vec<u8>, watch::Sender<()>>,
 }
 
 #[derive(Debug, Default)]
 enum MirrorPhase {
+    /// The server has not confirmed the watch yet.
     #[default]
     Requested,
-    /// The watch runs, and has reported these events.
+    /// The watch runs, and the keys are being read. The events that arrive meanwhile are kept here.
     Loading(Vec<KeyEvent>),
+    /// The keys are loaded, and each event is applied at once.
     Live,
+    /// The watch has failed or was cancelled, so the copy is useless.
     Ended(StepError),
 }
 
-/// What a request has found out about a name, without reading all its keys.
+/// What a request has found out about a name without reading all its keys: enough to tell whether a mirror is current.
+///
+/// The mirror's revision alone cannot show that. It rises only with changes of this name, while the server's revision
+/// rises with every write to any key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyCensus {
+    /// The server's revision at the request.
     pub(super) revision: i64,
+    /// How many keys the name had at that revision.
     pub(super) keys: i64,
-    /// A revision at which the name has changed. If no key was written later, the census identifies one state.
+    /// A revision at which the name is known to have changed, or 0. The mirror must reach at least this revision.
+    ///
+    /// If no key was written later, only deletions can have followed. The number of keys then identifies one state.
     pub(super) changed: i64,
 }
 
@@ -74,7 +90,8 @@ impl KeyMirror {
         }
     }
 
-    /// Takes all keys at a revision after the start of the watch.
+    /// Fills the mirror with all keys, which were read at `revision` after the watch had started. Then applies the
+    /// events that have arrived since.
     pub(super) fn load(&self, revision: i64, keys: Vec<KeyValue>) {
         let early = {
             let mut state = lock(&self.state);
@@ -90,7 +107,8 @@ impl KeyMirror {
         self.apply(early);
     }
 
-    /// Applies the events of whole revisions.
+    /// Applies events of the watch, and skips those that the keys already include. One call must have all events of a
+    /// revision.
     pub(super) fn apply(&self, events: Vec<KeyEvent>) {
         let state = &mut *lock(&self.state);
         if let MirrorPhase::Loading(early) = &mut state.phase {
@@ -150,7 +168,9 @@ impl KeyMirror {
         self.catch_up(reply_timeout, read).await
     }
 
-    /// Waits for events that are known to be on their way. The mirror ends if none arrives within `limit`.
+    /// Waits until `read` returns a value, which depends on events that are known to be on their way.
+    ///
+    /// If no event arrives within `reply_timeout`, the stream has stalled, and the mirror ends.
     async fn catch_up<T>(&self, reply_timeout: Duration, read: impl Fn(&MirroredKeys) -> Option<T>) -> Result<T, StepError> {
         loop {
             let progress = self.progress.notified();
@@ -161,14 +181,17 @@ impl KeyMirror {
                     return Ok(found);
                 }
             }
-            // The requests that load the keys have limits of their own.
+            // This timeout does not apply while the keys are loading, because those requests have timeouts of their
+            // own.
             if timeout(reply_timeout, progress).await.is_err() && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_)) {
                 self.end(StepError::none(Cause::NoReply("watch event".to_owned(), reply_timeout)));
             }
         }
     }
 
-    /// Waits until one of the entries, which existed at the revision `seen`, is gone. Without any, waits for a change.
+    /// Waits until one of the `watched` entries is gone. They all existed at the revision `seen`.
+    ///
+    /// Without entries, it waits for any change after `seen`.
     pub(super) async fn watch(&self, seen: i64, watched: &[Entry]) -> Result<WatchEvent, StepError> {
         loop {
             let progress = self.progress.notified();
@@ -215,6 +238,7 @@ impl MirroredKeys {
         self.keys.values().filter_map(|(_, entry)| entry.as_ref())
     }
 
+    /// Copies the keys. If all of them are entries, an excerpt for the given owner id is enough.
     fn copy(&self, excerpt_for: Option<&Owner>) -> Vec<KeyValue> {
         match excerpt_for.filter(|_| self.entries().count() == self.keys.len()) {
             Some(owner) => {
@@ -225,6 +249,7 @@ impl MirroredKeys {
         }
     }
 
+    /// The event that ends a watch of these entries, or `None` if the watch must go on.
     fn event_after(&self, seen: i64, watched: &[Entry]) -> Option<WatchEvent> {
         if self.revision <= seen {
             return None;
@@ -232,7 +257,8 @@ impl MirroredKeys {
         let Some(own) = watched.last() else {
             return Some(WatchEvent::Changed);
         };
-        // A later entry may have the same key on the server. Ours then has another value, and Go's another position.
+        // A key that exists may belong to a later entry. Lockkeeper's later entry has another value, which is part of
+        // `Entry::key`. The later entry of Go's client has another position.
         let is_gone = |entry: &Entry| {
             let now = self
                 .keys

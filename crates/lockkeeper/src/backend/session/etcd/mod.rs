@@ -1,4 +1,12 @@
 //! Sessions, entries and watches on etcd 3.4 and later, for the [session engine](crate::backend::session).
+//!
+//! A session is an etcd lease, and an entry is a key that is attached to that lease. In this folder, "lease" means such
+//! an etcd lease. A *member* is one server of the cluster, and a *revision* is etcd's counter of writes.
+//!
+//! - `session.rs` and `access.rs` implement the engine's traits, and `keys.rs` describes what they store.
+//! - `lease.rs` renews a session, and `fence.rs` stops its unanswered transactions.
+//! - `client.rs` chooses the member, and `connection.rs` speaks gRPC with it.
+//! - `feed.rs` and `mirror.rs` watch names.
 
 mod access;
 mod client;
@@ -32,7 +40,7 @@ use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFutur
 use crate::base::clock::Clock;
 use crate::error::Error;
 
-/// The members of an etcd cluster. All sessions share one connection, and one more for their heartbeats.
+/// The keeper's access to an etcd cluster. All sessions share one connection for requests, and another for heartbeats.
 #[derive(Debug)]
 pub(crate) struct EtcdCluster {
     client: Arc<EtcdClient>,

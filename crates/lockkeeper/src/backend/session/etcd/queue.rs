@@ -1,7 +1,8 @@
-//! Reads names with requests whose size does not depend on the length of their queues.
+//! Turns the reads of a transaction into snapshots, without transferring long queues.
 //!
-//! A transaction reads only the first few keys of each name. If there are more, the name's
-//! [mirror](super::mirror) supplies them.
+//! If each of a thousand waiters read the whole queue, the traffic would grow with the square of its length. So a
+//! transaction reads only the first few keys of each name, and the number of keys. If the name has more keys, they are
+//! taken from its [mirror](super::mirror), a local copy that a watch keeps current.
 
 use std::sync::Arc;
 
@@ -24,12 +25,13 @@ impl EtcdClient {
         self.feeds.subscribe(&this, &self.root.prefix(name))
     }
 
+    /// Implements `Session::watch` with the name's mirror.
     pub(super) fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
         Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
     }
 
-    /// Commits changes that write nothing.
+    /// Performs changes that only read. The result says whether the `conditions` hold.
     pub(super) async fn read_names(
         &self,
         changes: &[NameChange],
@@ -45,6 +47,7 @@ impl EtcdClient {
         self.transacted(changes, response).await
     }
 
+    /// Builds the result of a commit from the response to its transaction.
     pub(super) async fn transacted(
         &self,
         changes: &[NameChange],
@@ -55,7 +58,8 @@ impl EtcdClient {
         self.committed(changes, is_applied, revision, found.collect()).await
     }
 
-    /// The read of a name within a transaction.
+    /// The request for the first keys of a name. If the queue is known to be long, the mirror will supply the keys, so
+    /// the request asks for only one.
     pub(super) fn first_keys(&self, prefix: &str) -> RangeRequest {
         let is_long = self.feeds.existing(prefix).is_some_and(|mirror| mirror.is_long());
         RangeRequest {
@@ -64,7 +68,7 @@ impl EtcdClient {
         }
     }
 
-    /// Completes the reply to a transaction, which has `found` the first keys of each name.
+    /// Builds the snapshot of each change. `found` has the first keys of each name, and the mirror supplies any others.
     async fn committed(
         &self,
         changes: &[NameChange],
@@ -86,6 +90,8 @@ impl EtcdClient {
         let mut snapshots = Vec::new();
         for (change, found) in changes.iter().zip(found) {
             let mut snapshot = self.snapshot(&change.name, revision, found.kvs, false).await;
+            // A try that has failed on `if_empty` only needs to know that the lock is busy, so the first keys are
+            // enough.
             if found.more && !(change.if_empty && !is_applied && has_only_locks(&snapshot)) {
                 let census = KeyCensus {
                     revision,
@@ -94,7 +100,7 @@ impl EtcdClient {
                 };
                 let mut read = self.read_mirror(change, census).boxed().await;
                 if read.as_ref().is_err_and(StepError::is_transient) {
-                    // A new stream may use another member, or a new login.
+                    // Retry once. The mirror has ended, and its new stream may use another member or a new login.
                     read = self.read_mirror(change, census).boxed().await;
                 }
                 let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
@@ -109,10 +115,12 @@ impl EtcdClient {
         Ok(Committed { is_applied, snapshots })
     }
 
+    /// Returns the revision and the keys of a name from its mirror, once the mirror has caught up with the census.
     async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
         let (mirror, timeout) = (self.mirror(&change.name), self.reply_timeout());
         let mirrored = mirror.revision(timeout).await?;
-        // The number of keys alone would miss that one was added and another removed.
+        // The mirror may be behind although it has the right number of keys, if one key was added and another removed.
+        // So ask the server for the newest write that the mirror lacks, and wait for that too.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
             let found = self.read(newest).await?;
@@ -126,7 +134,10 @@ impl EtcdClient {
     }
 }
 
-/// Whether some keys of a name are enough to report it as busy. The record of any other object may have expired.
+/// Whether the first keys of a name are enough to report it as busy.
+///
+/// That is so if they are all entries of locks. A semaphore, a latch or a barrier may have expired, and then the caller
+/// needs all keys to delete it.
 fn has_only_locks(some: &Snapshot) -> bool {
     let is_lock = |entry: &Entry| !matches!(entry.role.kind(), ObjectKind::Semaphore | ObjectKind::Barrier);
     some.record.is_none() && some.entries.iter().all(is_lock)

@@ -1,4 +1,7 @@
-//! Reads the state of a name, and lists names.
+//! Reads all keys of a name from etcd, parses keys into a snapshot, and lists names.
+//!
+//! These reads fetch every key, page by page. They serve inspections and other calls without a session, and they load a
+//! mirror. Acquires use the cheaper reads in `queue.rs`.
 
 use std::time::Duration;
 
@@ -12,10 +15,13 @@ use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, ObjectRecord, 
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page, StepError};
 
-/// The server counts all remaining keys for each page, so small pages would cost it more.
+/// How many keys one request reads. The server counts all remaining keys for each page, so small pages would cost it
+/// more.
 const KEYS_PER_PAGE: i64 = 1_000;
 
 impl EtcdClient {
+    /// Reads the whole state of a name. An inspection also reports the entries' leases and the time that they have
+    /// left.
     pub(super) async fn read_name(&self, name: &Name, is_inspection: bool) -> Result<Snapshot, StepError> {
         let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
         Ok(self.snapshot(name, revision, keys, is_inspection).await)
@@ -39,7 +45,8 @@ impl EtcdClient {
         }
     }
 
-    /// Interprets the keys of a name. It sends requests only for an inspection.
+    /// Parses the keys of a name into a snapshot. Only an inspection sends further requests, for the time left of each
+    /// lease.
     pub(super) async fn snapshot(
         &self,
         name: &Name,
@@ -58,7 +65,8 @@ impl EtcdClient {
                     entries.push((Entry { session, ..entry }, lease));
                 }
                 ParsedKey::Record(found) => record = Some(found),
-                // No object accepts this kind of record.
+                // The prefix has data of another application. Report it as a record of the kind `string`. No object
+                // accepts that kind, so callers get an error instead of using the name.
                 ParsedKey::Unrelated => {
                     record.get_or_insert_with(|| ObjectRecord {
                         text: "string ".to_owned(),
@@ -88,15 +96,17 @@ impl EtcdClient {
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
         let lease = self.read(TimeToLiveRequest { id: lease, keys: false }).await?;
-        // The server rounds down. A leader that was just deposed reports more than the lease was granted for.
+        // The server rounds down to whole seconds, so add one. The result is capped, because a leader that was just
+        // replaced reports more time than the lease was granted for.
         let seconds = lease.ttl.saturating_add(1).min(lease.granted_ttl);
         entry.time_left = Some(Duration::from_secs(seconds.max(0).cast_unsigned()));
         Ok(())
     }
 
+    /// Returns one page of the names that begin with `start`.
     pub(super) async fn list_names(&self, start: &str, cursor: Cursor) -> Result<Page, StepError> {
         let mut request = RangeRequest::prefix(&self.root.prefix_of_names(start));
-        // The server rejects an empty key.
+        // Start at the cursor. The server refuses an empty key, so the lowest start is one zero byte.
         request.key = request.key.max(cursor.position()).max(vec![0]);
         (request.limit, request.keys_only) = (KEYS_PER_PAGE, true);
         let page = self.read(request).await?;
@@ -104,7 +114,8 @@ impl EtcdClient {
         let mut names: Vec<_> = names.collect();
         names.dedup();
         let next = page.kvs.last().filter(|_| page.more).map(|last| {
-            // This skips the rest of a long queue, or of another application's tree.
+            // The next page starts after the last name's whole prefix. That skips the rest of a long queue, or of
+            // another application's keys.
             Cursor::at::<Vec<u8>>(match self.root.split(&last.key) {
                 Some((prefix, _)) => end_of(prefix),
                 None => [&last.key[..], &[0]].concat(),

@@ -1,4 +1,7 @@
-//! A session, and the changes that a keeper makes in it.
+//! A session on etcd: implements the trait `Session`, and turns the engine's changes into etcd transactions.
+//!
+//! The session's lease is in `lease.rs`, and the format of its keys in `keys.rs`. Each transaction that writes goes
+//! through the session's fence (`fence.rs`), so that it can be stopped if it gets no reply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +30,7 @@ pub(super) struct EtcdSession {
     pub(super) client: Arc<EtcdClient>,
     /// Has its own connection, so that no other request can delay a heartbeat or make it fail.
     heartbeat_client: Arc<EtcdClient>,
-    /// The first lease, which is part of the description of each entry.
+    /// The session's first lease, which identifies the session in the description of each entry.
     id: i64,
     lease: SessionLease,
     /// The number in the description of the next entry.
@@ -46,7 +49,7 @@ impl EtcdSession {
         })
     }
 
-    /// Makes requests, and marks the session as gone if they find that its lease is.
+    /// Awaits requests. If the server replies that the lease does not exist, it marks the session as gone.
     async fn with_lease<T>(&self, requests: impl Future<Output = Result<T, StepError>>) -> Result<T, StepError> {
         let result = requests.await;
         if result.as_ref().is_err_and(status::is_lease_gone) {
@@ -55,6 +58,7 @@ impl EtcdSession {
         result
     }
 
+    /// Commits the changes in one transaction, and updates the table of slots according to the result.
     async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let (client, fence) = (&self.client, &self.lease.fence);
         let mut plan = TransactionPlan::default();
@@ -71,8 +75,9 @@ impl EtcdSession {
         if writes.is_empty() {
             return client.read_names(changes, conditions).await;
         }
-        let may_be_refused = !conditions.is_empty();
-        // A write to an existing key would give the new entry the position of the old one.
+        let has_conditions = !conditions.is_empty();
+        // Each new entry requires that its slot's key does not exist. Overwriting a key keeps its create revision, so
+        // the new entry would get the old one's position in the queue.
         conditions.extend(in_slots.iter().map(|(key, _)| Compare::created_at(key, 0)));
         let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
         let reads = Vec::from_iter(prefixes.iter().map(|prefix| RequestOp::read(client.first_keys(prefix))));
@@ -87,8 +92,9 @@ impl EtcdSession {
                     client.slots.free(StoredKey::of(entry));
                 }
             }
-            // A restore has brought an old entry back, or this request has run twice. The retry takes other slots.
-            Ok(_) if !may_be_refused => {
+            // The changes have no conditions of their own, so a slot's key already existed. Either a restored backup
+            // has brought back an old entry, or this request has run twice. The retry uses new keys.
+            Ok(_) if !has_conditions => {
                 client.slots.reset();
                 return Err(StepError::possible(Cause::Unreachable(
                     "a new key already exists".to_owned(),
@@ -108,11 +114,13 @@ impl EtcdSession {
         client.transacted(changes, result?).await
     }
 
+    /// Adds the writes of one change to the plan, and reserves a slot for each new entry that needs one.
     fn add_writes(&self, plan: &mut TransactionPlan, prefix: &str, change: &NameChange) {
         let TransactionPlan { writes, in_slots, .. } = plan;
         let removed = change.remove.iter().map(|entry| StoredKey::of(entry).key);
         if change.is_move {
-            // Go's client would take a new key for a new waiter, and the old one's deletion for a release.
+            // A move keeps the keys, and only attaches them to this session's lease. With new keys, Go's client would
+            // take the deletion of the old key for a release, and the new key for a new waiter.
             return writes.extend(removed.map(|key| RequestOp::change_lease(key.to_owned(), self.id)));
         }
         writes.extend(removed.clone().map(RequestOp::delete));
@@ -126,7 +134,8 @@ impl EtcdSession {
                 continue;
             }
             let mut key = slots.take(&folder, &description);
-            // A forced release has freed the slot of an entry to remove. etcd refuses to write a key twice.
+            // The new entry got the key of an entry that this change removes, because a forced release had already
+            // freed that slot. etcd refuses a transaction that writes one key twice, so switch to new keys.
             if removed.clone().any(|removed| removed == key) {
                 slots.reset();
                 key = slots.take(&folder, &description);
@@ -218,7 +227,7 @@ impl Session for EtcdSession {
                 let request = TxnRequest::of(reads.collect());
                 let response = client.supervise(&connection, connection.call(&request).boxed()).await?;
                 let stored = response.flatten().into_iter().filter_map(|read| read.range?.kvs.pop());
-                // The key may belong to a later entry by now, which has moved to another session.
+                // Slots are reused. Since the listing, the key may have gone to a later entry of another session.
                 let own = stored.filter(|stored| stored.lease == id);
                 entries.extend(own.filter_map(|stored| client.root.entry_of(stored)));
             }
@@ -227,7 +236,7 @@ impl Session for EtcdSession {
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
-        // The other connection must not go stale while the keeper is idle.
+        // Also probe the connection for ordinary requests. Otherwise it could break unnoticed while the keeper is idle.
         let client = Arc::clone(&self.client);
         task::spawn(&Handle::current(), async move { drop(client.search().await) });
         self.with_lease(self.lease.renew(&self.heartbeat_client)).boxed()

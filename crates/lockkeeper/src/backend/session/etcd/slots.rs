@@ -1,12 +1,12 @@
-//! Chooses the keys that a keeper uses again and again under a name.
+//! Chooses the keys for new entries, so that a keeper reuses a few keys under each name.
 //!
-//! etcd keeps each deleted key in its index until a compaction, and a read of a prefix walks them all. With a new key
-//! for each entry, a name would get slower with every hold. So a key consists of a random id of the keeper and the number
-//! of a *slot*, and a new entry takes the lowest slot that is free under its name.
+//! etcd keeps each deleted key in its index until a compaction, and a read of a prefix walks all those keys. With a new
+//! key for each entry, a name would get slower with every hold. So a key consists of a random id of the keeper and a
+//! small number, the *slot*. A new entry takes the lowest slot that is free under its name.
 //!
-//! Safety does not depend on this table. A transaction adds an entry only if its key does not exist, and removes or
-//! moves one only if the key still has the entry's value, which is never used twice. Whenever it is unclear whether a
-//! slot is free, the table [starts again](SlotTable::reset) with a new id.
+//! Safety does not depend on this table being right. A transaction adds an entry only if its key does not exist. It
+//! removes or moves an entry only if the key still has that entry's value, and no value is used twice. Whenever it is
+//! unclear whether a slot is free, the table [starts again](SlotTable::reset) with a new id.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -15,14 +15,15 @@ use super::keys::{StoredKey, lease_in};
 use crate::base::lock;
 use crate::base::random::HashMap;
 
-/// The slots of all sessions of a client. They outlast the sessions, because an idle one is closed after seconds.
+/// The slots of one client. All its sessions share the table, because an idle session is closed after seconds, and a
+/// new id for each session would create new keys again.
 #[derive(Debug, Default)]
 pub(super) struct SlotTable(Mutex<TableState>);
 
 #[derive(Debug)]
 struct TableState {
     id: u64,
-    /// The folders with slots in use, by the part of their keys before the slot.
+    /// The slots of each folder that has any in use. The map's key is the etcd key without its final `-SLOT`.
     folders: HashMap<String, Slots>,
 }
 
@@ -35,10 +36,10 @@ impl Default for TableState {
     }
 }
 
-/// Together, the two sets have all numbers from 0 up to some count.
+/// The slots of one folder. Each number from 0 up to the highest slot so far is either in `used` or in `free`.
 #[derive(Debug, Default)]
 struct Slots {
-    /// The value that each slot may have on the server.
+    /// The slots that may exist on the server, each with the value of its entry.
     used: HashMap<usize, String>,
     free: BTreeSet<usize>,
 }
@@ -72,12 +73,13 @@ impl SlotTable {
         true
     }
 
-    /// Makes sure that no key of the past is used again.
+    /// Forgets all slots and chooses a new id, so that no earlier key is used again.
     pub(super) fn reset(&self) {
         *lock(&self.0) = TableState::default();
     }
 
-    /// Resets the table if a session has ended with slots in use. Their keys may exist, and may never be freed.
+    /// Resets the table if the session with this first lease has ended with slots in use. Their keys may still exist on
+    /// the server, and nothing would ever free those slots.
     pub(super) fn end_session(&self, lease: i64) {
         let is_own = |slots: &Slots| slots.used.values().any(|value| lease_in(value) == Some(lease));
         let has_slots = lock(&self.0).folders.values().any(is_own);

@@ -1,4 +1,7 @@
-//! Turns a gRPC status into an error that says what to do.
+//! Converts etcd's gRPC errors into `StepError`s.
+//!
+//! Each error says whether the request may have had an effect, and its message tells the operator what to do. etcd uses
+//! one status code for many errors, so most of them are recognized by their text.
 
 use std::error::Error;
 use std::iter::successors;
@@ -11,7 +14,7 @@ use crate::error::Refusal;
 const LEASE_NOT_FOUND: &str = "requested lease not found";
 const NO_LEADER: &str = "no leader";
 
-/// Whether a new token may help: the old one has expired, or the users or permissions have changed.
+/// Whether logging in again may help: the auth token has expired, or the users or permissions have changed.
 pub(super) fn needs_login(status: &Status) -> bool {
     let texts = [
         "invalid auth token",
@@ -30,7 +33,7 @@ pub(super) fn has_no_leader(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Unreachable(text) if text.ends_with(NO_LEADER))
 }
 
-/// Whether another member may do better.
+/// Whether the error is a problem of this member or its connection, so that another member may succeed.
 pub(super) fn is_member_fault(error: &StepError) -> bool {
     error.is_unanswered() || matches!(error.cause, Cause::Tls(..))
 }

@@ -1,4 +1,7 @@
-//! Runs tonic's HTTP/2 client on a stream that Lockkeeper has opened.
+//! Opens the HTTP/2 channel to an etcd member.
+//!
+//! The gRPC library, tonic, would normally connect by itself. Lockkeeper instead opens the TCP or TLS stream with the
+//! code that all stores share (`connect/`), and lets tonic run on that stream.
 
 use std::future::{Ready, ready};
 use std::io;
@@ -14,7 +17,9 @@ use crate::connect::{HostAddress, ServerStream, TlsSettings};
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
-/// Gives tonic one stream. It would otherwise reconnect unnoticed, without resolving the name or probing the member.
+/// A connector that gives tonic one open stream, and fails from then on.
+///
+/// Otherwise tonic would reconnect unnoticed, without resolving the host name again or probing the member.
 struct SingleStream(Option<ServerStream>);
 
 impl Service<Uri> for SingleStream {
@@ -32,7 +37,10 @@ impl Service<Uri> for SingleStream {
     }
 }
 
-/// Tonic's settings. With `https` it would encrypt again, so only the requests carry that scheme.
+/// Builds tonic's settings for a member.
+///
+/// The address always has the scheme `http`, because with `https` tonic would encrypt the encrypted stream again. Only
+/// the requests' headers say `https`.
 pub(super) fn endpoint(authority: &str, tls: Option<&TlsSettings>) -> Result<Endpoint, Error> {
     let uri = |scheme: &str| {
         let uri = format!("{scheme}://{authority}").parse::<Uri>();
@@ -41,12 +49,13 @@ pub(super) fn endpoint(authority: &str, tls: Option<&TlsSettings>) -> Result<End
     Ok(Endpoint::from(uri("http")?).origin(uri(if tls.is_some() { "https" } else { "http" })?))
 }
 
-/// Connects without a time limit.
+/// Connects to a member, without a timeout.
 pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Result<Channel, StepError> {
     let member = address.to_string();
     let endpoint = endpoint(&address.authority(), tls).map_err(|error| StepError::not_sent(error.to_string()))?;
     let stream = address.open(tls).await.map_err(|error| {
-        // Only a TLS handshake reads while connecting. A proxy may also close it during an outage, so this is transient.
+        // These two errors can come only from a TLS handshake, and suggest that the port has no TLS. But a proxy may
+        // also close the stream during an outage, so they still count as transient.
         let advice = match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => " (if this port has no TLS, use etcd://)",
             _ => "",

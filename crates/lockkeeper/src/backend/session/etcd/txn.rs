@@ -1,10 +1,14 @@
-//! Builds transactions and reads their responses.
+//! Helpers that build etcd's requests and read its responses. The message types are in `messages.rs`.
+//!
+//! An etcd transaction has three lists: the conditions (`compare`), the operations to run if they all hold (`success`),
+//! and those to run otherwise (`failure`). An operation is a read, a write, a deletion, or a nested transaction.
 
 use super::messages::{
     Compare, DeleteRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 
-/// The default of `--max-txn-ops`. It limits the longest list of a transaction plus that of a nested one.
+/// The default of etcd's `--max-txn-ops`. The longest list of a transaction and the longest list of a transaction that
+/// is nested in it must not exceed this limit together.
 pub(super) const MAX_OPERATIONS: usize = 128;
 
 // Values of `Compare::result`.
@@ -22,10 +26,11 @@ const LEASE: i32 = 4;
 const DESCENDING: i32 = 2;
 const BY_MOD_REVISION: i32 = 3;
 
-/// The first key after all keys that start with `prefix`. For an empty prefix, this is etcd's mark for no end.
+/// The first key after all keys that start with `prefix`. For an empty prefix it is a zero byte, etcd's value for "no
+/// end".
 pub(super) fn end_of(prefix: &str) -> Vec<u8> {
     match prefix.as_bytes() {
-        // UTF-8 has no byte 255.
+        // The addition cannot overflow, because UTF-8 has no byte 255.
         [start @ .., last] => [start, &[last + 1]].concat(),
         [] => vec![0],
     }
@@ -46,7 +51,7 @@ impl RangeRequest {
         }
     }
 
-    /// The key under a prefix that was written last, if that was after `revision`.
+    /// Reads the most recently written key under a prefix. It finds nothing unless that write came after `revision`.
     pub(super) fn newest_after(prefix: &str, revision: i64) -> Self {
         Self {
             limit: 1,
@@ -59,7 +64,7 @@ impl RangeRequest {
     }
 }
 
-/// Both revisions of a missing key are 0.
+/// The conditions of transactions. For a missing key, etcd takes both the create revision and the mod revision to be 0.
 impl Compare {
     pub(super) fn created_at(key: &str, revision: i64) -> Self {
         Self {
@@ -95,7 +100,7 @@ impl Compare {
         }
     }
 
-    /// Compares the bytes of the values.
+    /// The condition that the key's value is greater than `value`, compared as bytes. It fails for a missing key.
     pub(super) fn value_above(key: &str, value: &str) -> Self {
         Self {
             result: GREATER,
@@ -106,7 +111,7 @@ impl Compare {
         }
     }
 
-    /// Fails for a missing key.
+    /// The condition that the key has this value. It fails for a missing key.
     pub(super) fn has_value(key: &str, value: &str) -> Self {
         Self {
             result: EQUAL,
@@ -153,6 +158,7 @@ impl RequestOp {
         }
     }
 
+    /// Attaches an existing key to another lease. The key keeps its value and its create revision.
     pub(super) fn change_lease(key: String, lease: i64) -> Self {
         Self {
             put: Some(PutRequest {
@@ -193,10 +199,10 @@ impl RequestOp {
 }
 
 impl TxnRequest {
-    /// Like [`of`](Self::of), for nested operations that the user may lack the permission for.
+    /// Like [`of`](Self::of), but makes the server check the user's permissions for nested operations too.
     ///
-    /// Older servers check no permissions inside a nested transaction, but check both branches of the outer one. So the
-    /// branch that never runs repeats the nested operations.
+    /// Older servers check no permissions inside a nested transaction, but they check both branches of the outer one.
+    /// So the nested operations are also listed in the failure branch, which never runs.
     pub(super) fn authorised(operations: Vec<RequestOp>) -> Self {
         let nested = operations.iter().filter(|operation| operation.txn.is_some());
         let leaves = nested.flat_map(RequestOp::leaves).cloned().collect();
@@ -208,7 +214,8 @@ impl TxnRequest {
         Self::new(Vec::new(), operations, Vec::new())
     }
 
-    /// Builds a transaction. Too many operations for one list are nested, which makes room for about 4,000.
+    /// Builds a transaction. If `success` exceeds `MAX_OPERATIONS`, it is split into nested transactions, which makes
+    /// room for about 4,000 operations.
     pub(super) fn new(compare: Vec<Compare>, mut success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Self {
         let longest = compare.len().max(failure.len()).max(MAX_OPERATIONS / 2);
         if success.len() > MAX_OPERATIONS && longest < MAX_OPERATIONS {

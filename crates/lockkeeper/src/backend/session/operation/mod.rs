@@ -1,7 +1,17 @@
-//! The task that performs one keeper's operations on a semaphore, a latch or a barrier.
+//! The *record writer*: a task that performs one keeper's operations on one semaphore, latch or barrier.
 //!
-//! It reads the name, applies all queued operations to a draft, and stores that by compare-and-set. So the callers of
-//! one process share their requests, and only processes compete.
+//! Operations are steps such as counting down, arriving at a barrier or setting the number of permits. They change the
+//! object's *record*, a short text with its state (`record.rs`). The stores cannot run that logic themselves, so the
+//! task works in rounds:
+//!
+//! 1. It reads the name.
+//! 2. It applies all queued operations to a *draft*, a copy of that state in memory (`draft.rs`).
+//! 3. It stores the draft with a compare-and-set. If another process has written first, it starts again.
+//!
+//! So the callers of one process share their requests, and only different processes can conflict.
+//!
+//! The task also owns the entries of local callers that wait at a latch or a barrier, and removes them when those
+//! callers have gone. It keeps the results of operations in memory, so that a retry does not run an operation twice.
 
 mod receipt;
 
@@ -38,9 +48,11 @@ const CLEAN_UP_INTERVAL: Duration = Duration::from_millis(500);
 
 type QueuedOperation = (Operation, ReplySender<Outcome>);
 
+/// The channels to the running record writers.
 pub(super) type RecordWriters = HashMap<(Name, ObjectKind), mpsc::UnboundedSender<QueuedOperation>>;
 
-/// The result of an operation that is not to run again. It is kept for as long as its caller can retry.
+/// The result of an operation that must not run again. It is kept while the weak reference shows that its caller
+/// exists, and so can retry.
 type KeptResult = (Result<Outcome, StepError>, Weak<InFlightRequests>);
 
 struct RecordWriter {
@@ -48,21 +60,27 @@ struct RecordWriter {
     name: Name,
     kind: ObjectKind,
     queue: Vec<QueuedOperation>,
-    /// Chooses the session of the next write. At a barrier it is the lease of the participant that is served first.
+    /// The lease that selects the session for the next write. At a barrier, it is the lease of the first queued
+    /// participant.
     lease: Duration,
+    /// The results for retries, by idempotency key.
     results: HashMap<Owner, KeptResult>,
     waiters: LocalWaiters,
-    /// The owner ids of the entries that this task has added, and that may still exist, with their sessions.
+    /// The entries that this task has added and that may still exist, by owner id. Each keeps its session open.
     entries: HashMap<Owner, SessionUse>,
-    /// The version of a record that ends with a session of this keeper, and that session.
+    /// Set while the record is tied to a session of this keeper: the record's version, and the session to keep open for
+    /// it.
     ephemeral: Option<(u64, SessionUse)>,
+    /// The last write, if its reply was lost. It must be resolved before the next write.
     unanswered: Option<UnansweredWrite>,
+    /// Whether this task has tried to write the record. Only then does it stay to delete the record at its expiry.
     has_written: bool,
     /// When to read the name even without an operation, to delete an expired record.
     next_check: Moment,
 }
 
 impl SessionEngine {
+    /// Sends an operation to the record writer of its name, and starts that task if necessary.
     pub(super) fn operate(&self, operation: Operation) -> SessionFuture<'static, Outcome> {
         let name = operation.target.name.clone();
         let kind = operation.target.spec.kind;
@@ -111,7 +129,7 @@ impl RecordWriter {
             self.forget_callers();
             self.answer_retries();
             if self.next_check <= self.engine.now() && self.engine.open_sessions().is_empty() {
-                // The record is not worth a new session, and is left to a sweep.
+                // Deleting an expired record is not worth opening a session. A later sweep will delete it.
                 self.next_check = Moment::MAX;
             }
             if !self.queue.is_empty() || self.has_clean_up() {
@@ -121,7 +139,8 @@ impl RecordWriter {
                     Err(error) => self.fail(&error),
                 }
             } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
-                // Operations are sent under this lock, so none is lost.
+                // The engine sends operations under this lock. So none can arrive between the check and the removal,
+                // and get lost.
                 let mut writers = lock(&self.engine.record_writers);
                 if self.next_check < Moment::MAX {
                     pause = self.next_check.since(self.engine.now());
@@ -143,10 +162,13 @@ impl RecordWriter {
         }
     }
 
-    /// Removes the operations from the queue that have already run, or whose callers no longer wait.
+    /// Replies to the queued operations that already have a result, and drops those whose replies are no longer
+    /// awaited.
     fn answer_retries(&mut self) {
         for (operation, reply) in take(&mut self.queue) {
-            // A participant that gives up must break the barrier, however slow its arrival is.
+            // Two kinds of operation run even if their request has timed out. An arrival does, because a participant
+            // that gives up must break the barrier, which it can do only after it has arrived. A query does if its
+            // caller will retry, because the retry then finds the result.
             let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
             let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
             match self.results.get(&operation.idempotency_key) {
@@ -167,7 +189,8 @@ impl RecordWriter {
         self.entries.keys().filter(|owner| !needed.contains(owner)).collect()
     }
 
-    /// Fails the queued operations. Only those of an unanswered write may have run.
+    /// Fails all queued operations. The error reports a possible effect only for those that were part of the unanswered
+    /// write.
     fn fail(&mut self, error: &StepError) {
         let sent = self.unanswered.iter().flat_map(|write| &write.outcomes);
         let sent: HashSet<_> = sent.map(|(operation, _)| &operation.idempotency_key).collect();
@@ -210,7 +233,8 @@ impl RecordWriter {
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
             return Ok(false);
         };
-        // This comes before the replies, because a process may exit as soon as its wait has ended.
+        // Remove the entries of finished waiters, and delete a record that has ended. This must come before the
+        // replies, because a process may exit as soon as its wait has ended.
         let cleaned = async {
             let snapshot = self.clean_up(&*session, snapshot).await?;
             self.write(&session, snapshot, Vec::new()).await
@@ -222,6 +246,8 @@ impl RecordWriter {
         Ok(true)
     }
 
+    /// Whether an action needs no write. Awaiting a latch needs one if the caller will really wait, because it adds an
+    /// entry.
     const fn only_reads(&self, action: Action) -> bool {
         match action {
             Action::AwaitLatch { since } => since == 0 && !self.waiters.is_watched,
@@ -229,13 +255,15 @@ impl RecordWriter {
         }
     }
 
-    /// Answers the operations at the front of the queue. Those without an outcome stay there.
+    /// Sends the outcomes to the operations at the front of the queue. An operation without an outcome stays in the
+    /// queue.
     fn reply(&mut self, outcomes: Vec<DraftOutcome>) {
         let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
             match outcome.transpose() {
                 Some(result) => match reply.send(result) {
-                    // The request has timed out, and on a slow server a new read for its retry would do so too.
+                    // The request has timed out. Keep the result for the retry, because on a slow server a new read
+                    // would time out too.
                     Err(result) if operation.action.is_query() => self.keep_for_retry(&operation, result),
                     _ => {}
                 },
@@ -244,7 +272,10 @@ impl RecordWriter {
         }
     }
 
-    /// Moves the first operation of each caller to the front of the queue, and returns those that suit the session.
+    /// Chooses the operations for the next draft, moves them to the front of the queue, and returns them.
+    ///
+    /// A batch has at most one operation for each idempotency key. It is written in one session, so an operation that
+    /// states a lease joins only if that is `self.lease`.
     fn next_batch(&mut self) -> Vec<Operation> {
         let mut callers = HashSet::default();
         let is_first = |(operation, _): &QueuedOperation| {
@@ -257,7 +288,9 @@ impl RecordWriter {
         batch
     }
 
-    /// Applies operations to a snapshot. Returns their outcomes and the new state, or `None` after a conflict.
+    /// Applies operations to a snapshot, and stores the result if anything has changed.
+    ///
+    /// Returns their outcomes and the new state, or `None` if another process has changed the record first.
     async fn write(
         &mut self,
         session: &SessionUse,
@@ -306,7 +339,8 @@ impl RecordWriter {
             self.keep(operation, outcome.clone());
         }
         self.next_check = match record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written) {
-            // Other processes keep the record. The last of them deletes it, unless it crashes.
+            // The TTL has run out, but participants of other processes still keep the record. The last of them normally
+            // deletes it. Check again later, in case that process crashes.
             Some(Duration::ZERO) => self.engine.now().plus(DEFAULT_LEASE),
             Some(left) => self.engine.now().plus(left),
             None => Moment::MAX,
@@ -314,7 +348,7 @@ impl RecordWriter {
         Ok(Some((outcomes, snapshot)))
     }
 
-    /// Keeps an outcome if a retry could not get it from the servers.
+    /// Keeps an outcome that a retry could not compute again: that of a change, or the end of a participant's wait.
     fn keep(&mut self, operation: &Operation, outcome: DraftOutcome) {
         let Some(result) = outcome.transpose() else { return };
         let has_ended = matches!(result, Ok(Outcome::ParticipantState(state)) if barrier::has_ended(state));
@@ -331,7 +365,9 @@ impl RecordWriter {
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
         let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
-        // A crash or a restore can bring back an entry that this task has forgotten. No other task would remove it.
+        // A server's crash or a restored backup can bring back an entry that this task has removed and forgotten. No
+        // other task would remove it again, because `restore.rs` skips the participants of a name that has a record
+        // writer.
         let sessions = self.engine.open_sessions();
         let is_revived = |entry: &Entry| {
             let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));

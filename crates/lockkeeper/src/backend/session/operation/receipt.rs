@@ -1,7 +1,11 @@
-//! Finds out what became of a write to a record whose reply was lost.
+//! Finds out whether a write to a record took effect, after its reply was lost.
 //!
-//! Each write also adds a *receipt*: an entry in the session, under a name of this keeper. After a lost reply, the
-//! receipt says whether the write took effect, whatever other clients have done to the record since.
+//! Suppose that a count-down gets no reply. Retrying it blindly could count down twice. The record cannot tell either,
+//! because other clients may have changed or deleted it since.
+//!
+//! So each such write also adds a *receipt* in the same transaction: an entry with a random id, under a name that only
+//! this keeper uses. After a lost reply, the write took effect exactly if the receipt exists. The receipt is removed as
+//! soon as the outcome is known. It also ends with its session, and if that happens first, the outcome stays unknown.
 
 use tokio::time::sleep;
 
@@ -16,7 +20,8 @@ use crate::base::owner::Owner;
 use crate::base::task;
 use crate::engine::{Action, BarrierAction, Cause, Operation, Outcome, StepError};
 
-/// A write whose reply was lost, and what follows if it took effect.
+/// A write whose reply was lost. `waiters` and `outcomes` are the results to adopt if it turns out to have taken
+/// effect.
 pub(super) struct UnansweredWrite {
     pub(super) session: SessionUse,
     pub(super) receipt: Owner,
@@ -37,7 +42,12 @@ impl SessionEngine {
 }
 
 impl RecordWriter {
-    /// Finds out whether the unanswered write took effect. Nothing else is written before that.
+    /// Finds out whether the unanswered write took effect. The task writes nothing else until this has succeeded.
+    ///
+    /// - If the write took effect, its outcomes are kept for the callers' retries.
+    /// - If it did not, the retries run the operations again.
+    /// - If the session is lost, the outcome is unknown. The callers get an error that says so, except that an arrival
+    ///   at a barrier is recorded as being in doubt.
     pub(super) async fn resolve(&mut self) -> Result<(), StepError> {
         let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
             return Ok(());
@@ -53,7 +63,7 @@ impl RecordWriter {
                 self.engine.discard(session, receipt);
                 is_applied = true;
             } else {
-                // A missing receipt proves nothing if it ended with the session.
+                // The receipt would also be missing if the session had expired. The heartbeat fails in that case.
                 session.heartbeat().await?;
             }
         }
@@ -83,11 +93,13 @@ impl RecordWriter {
     }
 }
 
+/// A random owner id for a new receipt, which starts with the id of this process.
 pub(super) fn new_receipt(operation: &Operation) -> Owner {
     let process = operation.idempotency_key.process();
     Owner::from_text(&format!("{process}:{}", fastrand::u64(..)))
 }
 
+/// The name under which the process of this receipt stores its receipts.
 pub(super) fn receipt_name(receipt: &Owner) -> Name {
     Name::new(&format!("lockkeeper_result:{}", receipt.process())).expect("the name is short and has no braces")
 }

@@ -1,7 +1,11 @@
-//! A queue of calls, with the task that sends them one request at a time.
+//! A queue of calls to PostgreSQL, with the task that sends them one request at a time.
 //!
-//! The task reads each reply to its end, whatever becomes of the caller. The transactions that arrive meanwhile form a
-//! [group](crate::backend::session::grouping), and so share one flush.
+//! A keeper has several such queues, so that quick calls do not wait behind slow ones (see `CallKind`). For each
+//! request, the queue's task takes a connection from the pool. It reads the reply to its end even if the caller has
+//! gone, so that the connection can be used again.
+//!
+//! The transactions that arrive during a request form a [group](crate::backend::session::grouping). They are sent as
+//! one request, and so share one flush, which is the wait for the disk and the synchronous standby.
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -31,8 +35,11 @@ use crate::error::Refusal;
 
 #[derive(Debug)]
 enum QueuedCall {
+    /// One step of the procedure `perform_v1`, such as a heartbeat. It needs a request of its own.
     Step(ProcedureCall, ReplySender<String>),
+    /// A transaction on entries and records. Several can share a request.
     Transact(TransactRequest, ReplySender<TransactReply>),
+    /// A copy of the tables (see `copy.rs`). Several callers can share one.
     Copy(ReplySender<Arc<TableCopy>>),
 }
 
@@ -47,7 +54,7 @@ impl QueuedCall {
     }
 }
 
-/// One step, or any number of transactions, or the callers of one copy.
+/// The calls of one request: either one step, or any number of transactions, or any number of callers of one copy.
 #[derive(Default)]
 struct CallGroup {
     step: Option<(ProcedureCall, ReplySender<String>)>,
@@ -69,7 +76,8 @@ impl Group for CallGroup {
         }
     }
 
-    /// Otherwise callers with alternating leases would need a request each.
+    /// A transaction of another session may be skipped. A request serves only one session, so callers with alternating
+    /// leases would otherwise need a request each.
     fn may_pass(&self, call: &QueuedCall) -> bool {
         matches!(call, QueuedCall::Transact(request, _) if self.batch.is_for_other_session(request))
     }
@@ -87,6 +95,7 @@ impl Group for CallGroup {
     }
 }
 
+/// Which calls a queue carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
     /// The calls that never wait for a flush.
@@ -97,12 +106,17 @@ pub(super) enum CallKind {
     Heartbeat(Duration),
 }
 
+/// A queue of calls. Its clones share the same queue.
 #[derive(Clone, Debug)]
 pub(super) struct CallQueue {
     pub(super) pool: Arc<ConnectionPool>,
     kind: CallKind,
-    /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
-    connection_kind: Option<i64>,
+    /// The key of an advisory lock that the queue's requests take on the server. `None` if they never flush. The SQL
+    /// calls it `lane`.
+    ///
+    /// A server process that waits for the standby keeps waiting after its client has disconnected. The lock makes the
+    /// queue's retries fail at once in that case. Otherwise they would wait too, and use up the server's connections.
+    flush_lock: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
     pace: Arc<ReplyPace>,
 }
@@ -112,12 +126,13 @@ impl CallQueue {
         Self {
             pool: Arc::clone(pool),
             kind,
-            connection_kind: (kind != CallKind::Unflushed).then(random_id),
+            flush_lock: (kind != CallKind::Unflushed).then(random_id),
             calls: Arc::new(Mutex::new(Grouping::new())),
             pace: Arc::default(),
         }
     }
 
+    /// Runs one step of the procedure `perform_v1`, and parses its JSON reply. The steps are in `steps.sql`.
     pub(super) async fn step<T: DeserializeOwned>(
         &self,
         session: Option<i64>,
@@ -165,7 +180,8 @@ impl CallQueue {
         }
     }
 
-    /// Otherwise each of the queued calls would wait for its own timeout, one after the other.
+    /// Fails all waiting calls. If the server is unreachable, each would otherwise wait for its own timeout, one after
+    /// another.
     fn fail_waiting(&self, cause: &Cause) {
         let waiting = take(&mut lock(&self.calls).waiting);
         waiting.into_iter().for_each(|call| call.fail_unsent(cause));
@@ -202,8 +218,10 @@ impl CallQueue {
         }
     }
 
-    /// After a timeout the connection is closed. The statement is never cancelled, which would end a wait for the
-    /// standby as if that had confirmed.
+    /// Calls a procedure, and returns the connection to the pool if it is still usable.
+    ///
+    /// After a timeout the connection is closed, but the statement is never cancelled. Cancelling would end a wait for
+    /// the standby, and the commit would become visible as if the standby had confirmed it.
     async fn call(&self, mut pooled: PooledConnection, call: ProcedureCall) -> Result<String, StepError> {
         let sent = Instant::now();
         let reply = self.call_on(&mut pooled, &call).await;
@@ -221,7 +239,7 @@ impl CallQueue {
         search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
         let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
-        let reply = within(timeout, &connection.server, call.run(connection, self.connection_kind)).await?;
+        let reply = within(timeout, &connection.server, call.run(connection, self.flush_lock)).await?;
         if matches!(self.kind, CallKind::Heartbeat(_)) {
             let confirmed = time::timeout(timeout, search.confirm(connection)).await;
             confirmed.map_err(|_| StepError::no_answer(&connection.server, timeout))?;
@@ -230,20 +248,26 @@ impl CallQueue {
         Ok(reply)
     }
 
+    /// Adapts the timeout to the duration of a request, and handles a failure that ends its connection.
     fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
-        // The next statement gets twice this time, not four times, or a silent one would outlast its caller.
+        // `ReplyPace` gives the next request four times the noted duration. Halving it makes that twice, because
+        // otherwise the timeout of a silent statement would outlast its caller.
         self.pace.note(sent.elapsed() / 2);
         if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();
-            // A broken connection says nothing about its server.
+            // Blame the server only for a timeout or an error reply. After a broken connection, a new one may work at
+            // once.
             if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
-                self.connection_kind.inspect(|_| self.pool.search.avoid(connection.started));
+                self.flush_lock.inspect(|_| self.pool.search.avoid(connection.started));
                 self.fail_waiting(&error.cause);
             }
         }
     }
 
-    /// The limit of each statement. Giving up costs the connection, and after a write several more statements.
+    /// The timeout of each statement.
+    ///
+    /// It is generous, because giving up costs the connection. After a write, it also costs the statements that find
+    /// out the write's outcome.
     fn call_timeout(&self) -> Duration {
         let timeout = self.pool.search.config.session.options.response_timeout;
         let timeout = self.pace.silence_timeout(timeout, Duration::MAX);
@@ -254,7 +278,7 @@ impl CallQueue {
     }
 }
 
-/// Whether another connection may do better, perhaps at another server.
+/// Whether the connection must be closed after this error, because a new one may succeed, perhaps at another server.
 const fn ends_connection(error: &StepError) -> bool {
     error.is_unanswered()
         || matches!(

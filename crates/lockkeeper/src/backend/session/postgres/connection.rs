@@ -1,4 +1,7 @@
-//! One connection. Its calls have no time limit of their own.
+//! One connection to PostgreSQL, on top of the driver `tokio-postgres`.
+//!
+//! This file logs in, checks that the server is suitable, and runs statements. Its calls have no timeouts, so the
+//! callers must apply their own.
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -28,29 +31,30 @@ use crate::error::Refusal;
 
 const OLDEST_SERVER: i32 = 14;
 
-/// Makes Pgpool-II send a query to the primary, as it does with the calls of procedures.
+/// An SQL comment that makes the pooler Pgpool-II send a query to the primary. Calls of procedures go there anyway.
 const ON_PRIMARY: &str = "/*NO LOAD BALANCE*/";
 
 /// Receives the payload of each notification.
 pub(super) type NotificationSink = Arc<dyn Fn(&str) + Send + Sync>;
 
+/// What a server allows, ordered from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ServerMode {
-    /// It may lag, and so call a held lock free.
+    /// A standby. It may lag behind the primary, and so report a held lock as free.
     Standby,
     /// A primary that is read-only for this role.
     ReadOnly,
     Writable,
 }
 
-/// A connection that has at most one request in flight, so that a warning belongs to that request.
+/// A connection with at most one request in flight, so that each warning of the server belongs to a known request.
 pub(super) struct PostgresConnection {
     client: Client,
     pub(super) config: Arc<PostgresConfig>,
     pub(super) server: String,
     /// `None` for a unix socket.
     pub(super) address: Option<HostAddress>,
-    /// When the server was started, in microseconds.
+    /// When the server was started, in microseconds. This identifies the server even behind a proxy.
     pub(super) started: u64,
     /// Whether the server has warned that a commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
@@ -58,7 +62,9 @@ pub(super) struct PostgresConnection {
     driver: SocketTask,
 }
 
-/// Dropping it closes the socket, even during a request. Between requests, the driver first sends `Terminate`.
+/// The task that drives the socket. Dropping this value closes the socket, even during a request.
+///
+/// If no request is running, the driver first sends PostgreSQL's `Terminate` message.
 struct SocketTask {
     _stop: oneshot::Sender<()>,
     ended: Shared<oneshot::Receiver<()>>,
@@ -107,7 +113,9 @@ impl PostgresConnection {
         let warned = Arc::clone(&is_unconfirmed);
         let receive = move |message| match message {
             AsyncMessage::Notification(message) => sink.iter().for_each(|sink| sink(message.payload())),
-            // The text may be translated. Other warnings, such as those about vacuum, say nothing about the commit.
+            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. That warning is
+            // recognized by the server's source file, because its text may be translated. Other warnings, such as those
+            // about vacuum, say nothing about the commit.
             AsyncMessage::Notice(notice) if *notice.code() == SqlState::WARNING => {
                 warned.fetch_or(
                     notice.file().is_none_or(|file| file.contains("syncrep")),
@@ -190,7 +198,9 @@ impl PostgresConnection {
         self.closed()
     }
 
-    /// Calls a procedure, and returns its only result. The statement has no name, which is safe behind a pooler.
+    /// Calls a procedure, and returns its only result. Fails if the commit's wait for the standby was cancelled.
+    ///
+    /// It uses an unnamed statement, because a pooler may not keep named prepared statements.
     pub(super) async fn call(
         &self,
         statement: &str,
@@ -206,7 +216,9 @@ impl PostgresConnection {
         row.try_get(0).map_err(malformed_reply)
     }
 
-    /// Runs statements that can find only built-in names. The last must yield one value, in JSON.
+    /// Runs statements and parses the result of the last one, which must be a single JSON value.
+    ///
+    /// The search path has only the system catalog, so that another role's function cannot replace a built-in one.
     pub(super) async fn query<T: DeserializeOwned>(&self, sql: &str) -> Result<T, StepError> {
         let sql = format!(
             "{ON_PRIMARY} SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), \
@@ -220,7 +232,10 @@ impl PostgresConnection {
         serde_json::from_str(value.unwrap_or_default()).map_err(malformed_reply)
     }
 
-    /// Whether the server is Pgpool-II. Any other logs an error, so it is asked once, and only if it may be a proxy.
+    /// Whether the connection goes through Pgpool-II.
+    ///
+    /// The test is a command that only Pgpool-II knows, and PostgreSQL itself logs an error for it. So the test runs
+    /// only once, and only if the server's own address differs from the one that the client connected to.
     pub(super) async fn is_pgpool(&self) -> Result<bool, StepError> {
         let ask = async {
             let reached: (Option<IpAddr>, Option<u16>) = self
@@ -233,7 +248,8 @@ impl PostgresConnection {
         self.is_pgpool.get_or_try_init(|| ask).await.copied()
     }
 
-    /// Reads columns of a table in the schema. Behind a pooler it needs an open transaction.
+    /// Reads columns of one of Lockkeeper's tables with `COPY`. Behind a pooler, this works only within an open
+    /// transaction.
     pub(super) async fn copy(&self, table: &str, columns: &[(&str, Type)]) -> Result<Vec<BinaryCopyOutRow>, StepError> {
         let (names, types): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
         let (schema, names) = (&self.config.quoted_schema, names.join(", "));

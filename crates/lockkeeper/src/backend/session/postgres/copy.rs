@@ -1,8 +1,12 @@
-//! Reads the tables without running anything that the schema's owner has written.
+//! Reads all of Lockkeeper's tables with `COPY`, which runs no code that the schema's owner has written.
 //!
-//! A `SELECT` can run a view, a row policy or the function of an index, and a check beforehand would race with the
-//! owner. `COPY` of a table has no plan, refuses a view, and needs only the right to read. It cannot filter, so
-//! concurrent calls share one copy.
+//! Normally even a read calls one of the schema's procedures. Two kinds of login cannot do that to list or inspect
+//! locks: one that may only read the tables, and one whose special rights the author of a procedure could abuse.
+//! `schema.rs` decides that, and such a login then uses this module.
+//!
+//! A plain `SELECT` would not be safe, because it can run a view, a row policy or the function of an index. Checking
+//! for those first would race with the owner, who could add one after the check. `COPY` of a table has no query plan,
+//! fails on a view, and needs only the right to read. It cannot filter rows, so concurrent calls share one copy.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +23,7 @@ use crate::base::random::HashMap;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// What lies under each escaped name, at one instant. It has no revisions.
+/// The state of every name at one instant, by escaped name. The snapshots have no revisions.
 pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
 
 const SESSION: [(&str, Type); 2] = [("id", Type::INT8), ("expires_at", Type::TIMESTAMPTZ)];
@@ -47,7 +51,9 @@ pub(super) fn is_pgpool_refusal(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, detail) if detail.ends_with(PGPOOL_ADVICE))
 }
 
-/// After an error, the connection may still be in the transaction.
+/// Copies the sessions, records and entries in one transaction. The copy is empty if the schema is not installed.
+///
+/// After an error, the connection may still be in that transaction, so it must not be used again.
 pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<TableCopy, StepError> {
     let mut names = TableCopy::new();
     if SchemaFacts::read(connection).await?.versions.is_empty() {

@@ -1,4 +1,10 @@
-//! The connections that all sessions of a keeper share, and the calls that need no session.
+//! What all PostgreSQL sessions of a keeper share: the connections, the queues of calls, and the watches.
+//!
+//! This file also has the calls that need no session, which implement `NameAccess`.
+//!
+//! Finally, it expires the sessions of other keepers, because the server runs no timer for them. That takes two calls.
+//! The first *marks* the session as expired, in a flushed commit. The second *purges* the session, which deletes its
+//! rows. (This mark has nothing to do with the mark of a job.)
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -30,36 +36,44 @@ use crate::engine::{Cursor, Page, StepError};
 
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
-/// How often a role that copies the tables looks for a change, and how long a scan may use one copy.
+/// For a login that reads with `COPY`: how often it polls a watched name, and how long a listing may reuse one copy.
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct PostgresDatabase {
     pub(super) pool: Arc<ConnectionPool>,
+    /// The queue for calls that may wait for the disk and the standby, such as acquires.
     pub(super) flushed: CallQueue,
-    /// Releases, polls and the reads of single names.
+    /// The queue for releases, polls and the reads of single names.
     pub(super) quick: CallQueue,
-    /// The calls that read a range of rows. They take seconds while an old snapshot keeps dead rows, as during a dump.
+    /// The queue for calls that read a range of rows. They can take seconds while a long transaction, such as a dump,
+    /// keeps vacuum from removing deleted rows. So they must not delay the quick calls.
     pub(super) scans: CallQueue,
     pub(super) watches: Arc<PolledWatches>,
     /// Set by the first watch. Dropping it ends the polling and the listening.
     watch_tasks: OnceLock<oneshot::Sender<()>>,
+    /// The id of this keeper's next session.
     pub(super) next_session: AtomicI64,
-    /// The sessions that a task is expiring, each with whether it was marked.
+    /// The sessions that a task is expiring, each with the result of marking it.
     expiring: Mutex<HashMap<i64, Arc<SessionMark>>>,
+    /// Whether `reach` has succeeded.
     is_reached: AtomicBool,
     /// Whether the last read without a session had to copy the tables.
     is_copying: AtomicBool,
-    /// The copy for a listing of several pages, and when it was made. A copy for each name would take quadratic time.
+    /// The last copy of the tables from a listing with several pages, and when it was made.
+    ///
+    /// The caller of a listing may go on to inspect each name. A new copy for each name would take quadratic time.
     listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
 
+/// The result of `PostgresDatabase::mark`, for which several callers can wait.
 type SessionMark = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
-        // The upper half of an id is the keeper's channel, so the lower half leaves room to count.
+        // The upper 32 bits of a session id are the keeper's notification channel, so all its sessions must share them.
+        // Bit 31 is cleared, so that counting up never carries into them.
         let first_session = random_id() >> 1 & !(1 << 31);
         Self {
             flushed: CallQueue::new(&pool, CallKind::Flushed),
@@ -76,11 +90,11 @@ impl PostgresDatabase {
         }
     }
 
-    /// Makes sure that this role has once read the tables, or found that there are none.
+    /// Checks that this role can read the tables, or that there are none yet. After one success, it does nothing.
     pub(super) async fn reach(&self) -> Result<(), StepError> {
         if !self.is_reached.load(Ordering::Relaxed) {
             match self.names(None, "", "", 0).await {
-                // A role that cannot look through Pgpool-II may still lock.
+                // A role that cannot list locks through Pgpool-II may still acquire them, so that error is ignored.
                 Err(error) if !is_pgpool_refusal(&error) => return Err(error),
                 _ => self.is_reached.store(true, Ordering::Relaxed),
             }
@@ -92,7 +106,7 @@ impl PostgresDatabase {
         if may_flush { &self.flushed } else { &self.quick }
     }
 
-    /// Removes entries for `session`, or for none. Returns how many of them existed.
+    /// Removes entries on behalf of `session`, or without a session. Returns how many of them existed.
     pub(super) async fn remove_for(&self, session: Option<i64>, entries: &[Entry]) -> Result<usize, StepError> {
         self.remove_keys(session, &Vec::from_iter(entries.iter().map(RowKey::of)))
             .await
@@ -111,23 +125,28 @@ impl PostgresDatabase {
         Ok(count)
     }
 
-    /// Marks a session as expired if its time has passed, or if it `is_closing`. Returns whether its entries may be deleted.
+    /// Marks a session as expired if its time has passed, or if its own keeper `is_closing` it. Returns whether its
+    /// entries may be deleted.
     ///
-    /// Without this flush, a primary that is cut off would free the locks of a holder that lives on at its successor.
-    /// Only the client learns whether the flush was confirmed, so deleting takes another call.
+    /// The mark is flushed. After a failover, a live session looks expired on the old primary, because its heartbeats
+    /// go to the new one. The old primary cannot finish a flush, and so cannot free that session's locks.
+    ///
+    /// Deleting the entries takes a second call, because only the client learns whether the standby has confirmed the
+    /// flush.
     pub(super) async fn mark(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
         self.flushed
             .step(Some(session), "expire", json!({ "is_closing": is_closing }))
             .await
     }
 
-    /// Deletes all that belongs to a marked session. Other calls get their turn after each 100 entries.
+    /// Deletes everything that belongs to a marked session. Each request deletes up to 100 entries, so other calls run
+    /// between.
     pub(super) async fn purge(&self, session: i64) -> Result<(), StepError> {
         while !self.scans.step::<bool>(Some(session), "purge", json!({})).await? {}
         Ok(())
     }
 
-    /// Marks and purges another keeper's session in the background. Concurrent callers share that.
+    /// Marks and purges another keeper's session in the background. Concurrent callers share one task.
     pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
         let start = || {
             let this = Arc::clone(self);
@@ -151,7 +170,10 @@ impl PostgresDatabase {
         Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
     }
 
-    /// Returns up to `limit` escaped names in `from..to` in order. For a session, each appears once for each of its rows.
+    /// Returns up to `limit` escaped names in the range `from..to`, in order.
+    ///
+    /// A name appears once for each of its rows, unless the login reads with `COPY`. That never happens with a
+    /// `session`.
     pub(super) async fn names(
         &self,
         session: Option<i64>,
@@ -175,7 +197,10 @@ impl PostgresDatabase {
         }
     }
 
-    /// The name in the copy of a running scan. It never answers for a name without live entries, which may be held by now.
+    /// Returns a name's snapshot from the copy of a running listing, if that copy is recent.
+    ///
+    /// Returns `None` unless the name has a live first entry there. A name that was free in the copy may be held by
+    /// now, and must not be reported as free.
     fn recently_listed(&self, name: &Name) -> Option<Snapshot> {
         let mut listed = lock(&self.listed);
         listed.take_if(|(_, made)| made.elapsed() > COPY_INTERVAL);
@@ -189,7 +214,7 @@ impl PostgresDatabase {
         snapshot.entries.first().is_some_and(is_live).then_some(snapshot)
     }
 
-    /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
+    /// Implements `Session::watch`. The first call starts the tasks that poll and listen.
     pub(super) fn watch(&self, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         self.watch_tasks.get_or_init(|| {
             let calls = self.quick.clone();
@@ -208,12 +233,13 @@ impl PostgresDatabase {
     }
 }
 
-/// The first possible name after an escaped one, because control characters are escaped.
+/// The first possible name after an escaped name. Control characters are escaped, so a space is the lowest character.
 pub(super) fn successor(name: &str) -> String {
     format!("{name} ")
 }
 
-/// No keeper may have been around to delete the entries of an expired session.
+/// Leaves out the entries whose sessions have run out of time. Their rows stay until some keeper expires those
+/// sessions.
 fn without_overdue(mut snapshot: Snapshot) -> Snapshot {
     snapshot.entries.retain(|entry| !is_overdue(entry));
     snapshot

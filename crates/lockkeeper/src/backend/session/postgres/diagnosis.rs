@@ -1,4 +1,4 @@
-//! What the doctor asks of the servers.
+//! The requests that the doctor (`doctor/session/postgres/`) sends to PostgreSQL, to check the servers' setup.
 
 use std::sync::Arc;
 
@@ -19,7 +19,9 @@ impl PostgresServers {
         &self.database.pool.search.config
     }
 
-    /// Runs a query on one host, which may be a standby. It may use `$1` for the schema's name, and `{survey}`.
+    /// Runs a query on one host, which may be a standby, and returns its result as JSON.
+    ///
+    /// In `sql`, `$1` is replaced by the schema's name, and `{survey}` by the query in `survey.sql`.
     pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, StepError> {
         let (options, name) = (&self.config().session.options, &self.config().schema);
         let connection = self.connect(std::slice::from_ref(host), ServerMode::Standby).await?;
@@ -35,7 +37,10 @@ impl PostgresServers {
         found.map(|value| value.to_string())
     }
 
-    /// Why this role may not open a session without installing or upgrading the schema.
+    /// Returns the error that keeps this role from opening a session, or `None` if it can open one.
+    ///
+    /// The check changes nothing on the server, so a schema that must first be installed or upgraded counts as an
+    /// obstacle.
     pub(crate) async fn obstacle(&self) -> Option<StepError> {
         let session = &self.config().session;
         let checked = async {
@@ -63,7 +68,7 @@ impl PostgresServers {
         self.database.pool.search.open(search, None, mode).await
     }
 
-    /// Whether `LISTEN` succeeds and delivers nothing, as through a pooler.
+    /// Whether `LISTEN` succeeds but no notification arrives, as happens through a pooler.
     pub(crate) async fn drops_notifications(&self) -> bool {
         matches!(open_listener(&self.database.pool, Arc::new(|_| {})).await, Ok(None))
     }

@@ -1,4 +1,8 @@
-//! Turns an error of the server or the driver into one that says what to do.
+//! Converts the errors of PostgreSQL and of its driver into `StepError`s.
+//!
+//! Each error says whether the request may have had an effect, and its message tells the operator what to do. The
+//! server's errors are recognized by their SQLSTATE codes. The codes that start with `LK` are raised by Lockkeeper's
+//! own SQL.
 
 use std::error::Error as _;
 use std::io;
@@ -48,7 +52,7 @@ pub(super) fn to_reading_error(config: &PostgresConfig, server: &str, error: &to
     let Some(denial) = error.as_db_error().filter(|error| lacks_grant(error)) else {
         return to_error(config, server, error);
     };
-    // Each keeper reads when it connects, so its caller may also want to lock.
+    // Every keeper reads when it connects, even if it is meant for locking. So the advice names both sets of grants.
     let (schema, role) = (&config.quoted_schema, quoted_role(config));
     let detail = format!(
         "{server}: {}; to list and inspect locks, this role needs: {} to lock, it needs instead: {}",
@@ -59,17 +63,20 @@ pub(super) fn to_reading_error(config: &PostgresConfig, server: &str, error: &to
     StepError::refused(Refusal::Permission, detail)
 }
 
-/// Row level security has the same error code.
+/// Whether the role lacks a privilege. An error from row level security has the same code, and is excluded.
 fn lacks_grant(error: &DbError) -> bool {
     *error.code() == SqlState::INSUFFICIENT_PRIVILEGE && error.routine() != Some("check_enable_rls")
 }
 
-/// A procedure commits several times, so an error proves that nothing happened only if it comes before the first.
+/// Converts an error reply of the server.
+///
+/// A procedure commits several times, so it may fail after a part has taken effect. An error is reported as having no
+/// effect only if it can come only before the first commit.
 fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepError {
     let (code, text) = (error.code().code(), error.message());
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));
     let (none, possible) = (StepError::none, StepError::possible);
-    // PgBouncer has one code for all its errors.
+    // PgBouncer uses one code for all its errors. Translate them by their text into the codes of PostgreSQL.
     let code = match code {
         "08P01" if text.contains("authentication failed") || text.starts_with("no such user") => "28P01",
         "08P01" if text.starts_with("no such database") => "3D000",
@@ -108,10 +115,12 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         )),
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
         "55P03" => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
-        // `ON CONFLICT` covers only one of the two unique indexes, so simultaneous inserts can meet in the other.
+        // The table `session` has two unique indexes, and `ON CONFLICT` covers only one. Two simultaneous inserts of
+        // the same session can collide in the other, so this error is transient.
         "23505" if error.table() == Some("session") => possible(Cause::Unreachable(format!("{server}: {text}"))),
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
-        // The next connection looks for the schema again.
+        // The schema, a function or a table is missing. This error closes the connection, and the next one checks the
+        // schema again.
         "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),
         "42P07" | "42710" | "42723" => none(refused(
             Refusal::Other,
@@ -136,6 +145,7 @@ fn quoted_role(config: &PostgresConfig) -> String {
     format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""))
 }
 
+/// The advice for a role that lacks the rights to lock, with the `GRANT` statements that it needs.
 pub(crate) fn rights_advice(config: &PostgresConfig) -> String {
     let (name, role) = (&config.schema, quoted_role(config));
     format!(
@@ -150,18 +160,20 @@ pub(crate) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
     StepError::possible(Cause::Refused(Refusal::Unsupported, detail))
 }
 
-/// The error for the reply `"gone"`.
+/// The error for a procedure's reply `"gone"`: the session has expired.
 pub(super) fn session_gone() -> StepError {
     let detail = "the session has expired; the next request opens a new one";
     StepError::refused(Refusal::NotReady, detail.to_owned())
 }
 
-/// The error for the reply `"settled"`: the request is of a generation that has ended.
+/// The error for a procedure's reply `"settled"`: the commit was sent before the session's last `settle`, and has not
+/// run.
 pub(super) const SETTLED: StepError = StepError::none(Cause::Late);
 
-/// The error of a read that must not use the schema's procedures. Its caller copies the tables instead.
+/// An internal error: this login must not read through the schema's procedures. The caller then uses `copy.rs` instead.
 pub(super) const MUST_COPY: StepError = StepError::refused(Refusal::Permission, String::new());
 
+/// Waits for a reply from `server`, at most for `timeout`.
 pub(super) async fn within<T>(
     timeout: Duration,
     server: &str,

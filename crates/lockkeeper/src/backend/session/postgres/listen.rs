@@ -1,6 +1,12 @@
-//! Lets one of a keeper's connections receive its notifications.
+//! Receives a keeper's notifications with `LISTEN`, on one of its pooled connections.
 //!
-//! Each listening connection makes every `NOTIFY` on the server slower, so it listens only while callers wait.
+//! The server sends a notification when a waiter of this keeper may be able to go on. The watches (`watch/`) then poll
+//! that name at once. Without notifications they still work, by polling more often.
+//!
+//! Each listening connection makes every `NOTIFY` on the server slower, so the keeper listens only while callers wait.
+//!
+//! Through a pooler, `LISTEN` succeeds but delivers nothing. So each new listener is first tested with a *probe*, a
+//! notification that the keeper sends to itself from another connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +24,11 @@ use crate::engine::StepError;
 /// How long the connection listens after the last waiter.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Opens a listener when callers wait, and opens a new one after it has closed. It runs until the future is dropped.
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::after_denial();
-    // Each probe needs a second connection, and can leave one of a pooler's server connections listening.
+    // After a probe that did not arrive, the next one comes much later. Each probe needs a second connection, and can
+    // leave one of a pooler's server connections listening.
     let mut probes = Backoff::between(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
@@ -56,6 +64,7 @@ async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> 
     }
 }
 
+/// Runs a statement on the listening connection. Other calls use that connection too, so this waits until it is free.
 async fn run_on_listener(pool: &Arc<ConnectionPool>, statement: &str) -> Result<(), StepError> {
     let (listener, _checkout) = loop {
         if let Some(taken) = pool.take_listener().await {
@@ -72,9 +81,7 @@ async fn execute(connection: &PostgresConnection, statement: &str) -> Result<(),
     within(MAX_REQUEST_TIMEOUT, &connection.server, connection.execute(statement)).await
 }
 
-/// Opens a connection that can listen. Returns `None` if a message from another connection does not arrive.
-///
-/// Through a pooler `LISTEN` succeeds, and delivers nothing.
+/// Opens a connection that passes its notifications to `sink`. Returns `None` if the probe does not arrive there.
 pub(super) async fn open_listener(
     pool: &Arc<ConnectionPool>,
     sink: NotificationSink,
@@ -90,7 +97,8 @@ pub(super) async fn open_listener(
         }
     };
     let connection = pool.search.connect(Some(Arc::new(receive))).await?;
-    // The probe has its own channel. Otherwise a pooler could pass the keeper's messages to its other clients.
+    // The probe uses a random channel of its own. A pooler's server connection may keep listening, and on the keeper's
+    // channel it would pass the keeper's messages to the pooler's other clients.
     execute(&connection, &format!("LISTEN lockkeeper_{probe}")).await?;
     let sent = send_probe(pool, probe).await;
     let timeout = connection.config.session.options.response_timeout;

@@ -1,7 +1,16 @@
 //! Sessions, entries and watches on PostgreSQL 14 and later, for the [session engine](crate::backend::session).
 //!
-//! The server's half is the SQL in [`crate::postgres`]. Each request calls a procedure, and keeps no state on the
-//! connection, so it also works through a pooler.
+//! This folder is the client's half. The server's half is the SQL in [`crate::postgres`], where sessions and entries
+//! are rows. Each request calls a stored procedure, and keeps no state on the connection, so it also works through a
+//! pooler such as PgBouncer.
+//!
+//! - `session.rs` and `database.rs` implement the engine's traits.
+//! - Their calls wait in queues (`calls.rs`), where concurrent transactions are merged (`transaction/`).
+//! - The queues take connections from `pool.rs`, which finds the primary with `primary.rs`.
+//! - Watches are implemented by polling (`watch/`), which notifications speed up (`listen.rs`).
+//!
+//! A commit is *flushed* if it waits for the disk, and for the synchronous standby if there is one. A *deposed* primary
+//! is one that still runs although its standby has been promoted. It still serves reads, but cannot finish a flush.
 
 mod calls;
 mod config;
@@ -36,7 +45,7 @@ use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
 
-/// The hosts in a URL, of which one is the primary.
+/// The keeper's access to the PostgreSQL hosts in its URL, of which one is the primary.
 #[derive(Debug)]
 pub(crate) struct PostgresServers {
     database: Arc<PostgresDatabase>,
@@ -44,7 +53,8 @@ pub(crate) struct PostgresServers {
 }
 
 impl PostgresServers {
-    /// `session` replaces that part of `config`, because the builder has completed it.
+    /// Prepares the access, without connecting. `session` replaces `config.session`, because the keeper's builder has
+    /// added settings such as credentials since the URL was parsed.
     pub(crate) fn new(mut config: PostgresConfig, session: &SessionConfig, clock: Arc<dyn Clock>) -> Self {
         config.session = session.clone();
         Self {

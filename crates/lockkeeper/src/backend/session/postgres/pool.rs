@@ -1,4 +1,14 @@
-//! The connections of one keeper: up to four under load, one while it is quiet, and none while it sends nothing.
+//! The connection pool of one keeper on PostgreSQL.
+//!
+//! Connections are expensive for the server, so the pool keeps few: up to four under load, one while the keeper is
+//! quiet, and none while it sends nothing. It opens a further connection only after calls have had to wait, and closes
+//! idle ones. The queues in `calls.rs` take a connection for each request.
+//!
+//! When one connection fails, the idle ones become *suspect*, because connections usually fail together. A call then
+//! prefers a new connection, and uses a suspect one only if connecting is slow or fails.
+//!
+//! After a failover, connections to the old server may still work. Ordinary calls use only connections to the *current*
+//! server, which `primary.rs` tracks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,28 +35,31 @@ const MAX_CONNECTIONS: usize = 4;
 /// How long an unused connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Another connection is opened once calls have waited for this long in all, within [`WAIT_WINDOW`].
-const WAIT_BUDGET: Duration = Duration::from_millis(100);
+/// Another connection is opened once the waiting times of all calls add up to this, within one [`WAIT_WINDOW`].
+const GROW_AFTER_WAIT: Duration = Duration::from_millis(100);
 const WAIT_WINDOW: Duration = Duration::from_secs(1);
 
-/// For a heartbeat, an attempt to connect has stalled after the session's timeout divided by this.
+/// A heartbeat regards an attempt to connect as stalled after the session's timeout divided by this number.
 const STALLS_PER_TIMEOUT: u32 = 6;
 
-/// The place of the connection that receives notifications. It is used first, so it is the last to close.
+/// The `place` of the connection that receives notifications. The lowest place is used first, so this connection is the
+/// last to become idle.
 const LISTENER: u64 = 0;
 
 pub(super) struct ConnectionPool {
     pub(super) search: PrimarySearch,
     state: Mutex<PoolState>,
-    /// Callers get connections in the order of their arrival, so no lane starves the heartbeats on a full server.
+    /// Serves the callers in their order of arrival. So if the server allows no further connections, an overloaded
+    /// queue of calls cannot starve the heartbeats.
     turn: tokio::sync::Mutex<()>,
+    /// Is notified when a connection becomes free, and when an attempt to connect ends.
     changed: Notify,
     /// Ends the pause before the next attempt to connect.
     skip_pause: Notify,
 }
 
 struct PoolState {
-    /// By place, which is the order of opening.
+    /// The free connections, by their `place`.
     idle: BTreeMap<u64, PooledConnection>,
     last_place: u64,
     in_use: usize,
@@ -54,26 +67,34 @@ struct PoolState {
     /// When the last attempt to connect failed, and why.
     failure: Option<(Instant, StepError)>,
     backoff: Backoff,
+    /// The end of the pause after a failure. No attempt to connect starts earlier, except for a heartbeat.
     connect_after: Instant,
     /// The start of the current window, and how long calls have waited in it.
     waited: (Instant, Duration),
+    /// Whether the task that closes idle connections is running.
     is_closing_idle: bool,
 }
 
 pub(super) struct PooledConnection {
     pub(super) connection: PostgresConnection,
+    /// What this connection has found out about the schema. `None` before its first call.
     pub(super) schema: Option<SchemaFacts>,
-    /// Whether a heartbeat was confirmed here. Heartbeats stay, even if a newer connection has found another server.
+    /// Whether a heartbeat has succeeded on this connection.
+    ///
+    /// Heartbeats then keep using it, even if a newer connection has found another server. That server may be an old
+    /// primary, while this one has shown that it can flush.
     pub(super) has_confirmed: bool,
+    /// The connection's number in the order of opening. Lower numbers are used first, so that the others can become
+    /// idle.
     place: u64,
     idle_since: Instant,
-    /// Whether another connection has failed since its last use. They usually fail together.
+    /// Whether another connection has failed since this one was last used.
     is_suspect: bool,
 }
 
 pub(super) type TakenConnection<'a> = (PooledConnection, ConnectionInUse<'a>);
 
-/// Counts a connection as in use.
+/// Counts a connection as in use, until this value is dropped.
 pub(super) struct ConnectionInUse<'a>(&'a ConnectionPool);
 
 impl Drop for ConnectionInUse<'_> {
@@ -111,15 +132,19 @@ impl ConnectionPool {
         }
     }
 
-    /// Returns the first connection that is free or new. A slow attempt to connect outlives the call, and serves the next.
+    /// Takes a connection: whichever becomes free or is opened first.
+    ///
+    /// An attempt to connect runs as its own task. If it is too slow for this call, its connection serves the next
+    /// call.
     pub(super) async fn take(self: &Arc<Self>) -> Result<TakenConnection<'_>, StepError> {
         self.take_in_turn(false).await
     }
 
-    /// Like [`take`](Self::take), at the pace of the session.
+    /// Like [`take`](Self::take), for a heartbeat, which must get through before its session expires.
     ///
-    /// Heartbeats have their own pauses between retries, so they skip that of the pool. A short session cannot wait for
-    /// a silent attempt to be repeated either, so it makes one more at a time.
+    /// A heartbeat has its own pauses between retries, so it skips the pool's pause after a failure. A short session
+    /// also cannot wait until a stalled attempt to connect is retried. So the heartbeat starts extra attempts, one at a
+    /// time.
     pub(super) async fn take_for_heartbeat(
         self: &Arc<Self>,
         session_timeout: Duration,
@@ -128,7 +153,7 @@ impl ConnectionPool {
         self.skip_pause.notify_waiters();
         let options = &self.search.config.session.options;
         let timeout = options.connect_timeout.min(session_timeout / 2);
-        let repeating = async {
+        let retrying = async {
             loop {
                 sleep(session_timeout / STALLS_PER_TIMEOUT).await;
                 if lock(&self.state).is_connecting {
@@ -137,10 +162,10 @@ impl ConnectionPool {
                 }
             }
         };
-        tokio::select! { biased; taken = self.take_in_turn(true) => taken, never = repeating => never }
+        tokio::select! { biased; taken = self.take_in_turn(true) => taken, never = retrying => never }
     }
 
-    /// Connects beside the attempt that is running, which also reports any failure.
+    /// Makes an extra attempt to connect. It ignores a failure, because the pool's regular attempt reports its own.
     async fn connect_beside(self: Arc<Self>) {
         if let Ok(connection) = self.search.connect(None).await {
             self.add(&mut lock(&self.state), connection);
@@ -157,16 +182,20 @@ impl ConnectionPool {
                 if let Some(result) = self.try_take(asked, is_heartbeat) {
                     return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
-                drop(time::timeout(WAIT_BUDGET, changed).await);
+                drop(time::timeout(GROW_AFTER_WAIT, changed).await);
             }
         };
         let timeout = config.options.connect_timeout;
         time::timeout(timeout, waiting).await.unwrap_or_else(|_| {
             let silence = || Cause::no_reply("connection", config.servers(), timeout);
-            Err(StepError::none(self.search.last_refusal().unwrap_or_else(silence)))
+            Err(StepError::none(self.search.last_failure().unwrap_or_else(silence)))
         })
     }
 
+    /// Takes a free connection, and starts to open one if that is due. Returns `None` if the caller must keep waiting.
+    ///
+    /// A failure to connect is returned only if no connection is in use, because the caller can otherwise wait for that
+    /// one.
     fn try_take(self: &Arc<Self>, asked: Instant, is_heartbeat: bool) -> Option<Result<PooledConnection, StepError>> {
         let state = &mut *lock(&self.state);
         let waited = asked.elapsed();
@@ -194,7 +223,7 @@ impl ConnectionPool {
         if let Some((_, error)) = failure {
             return (state.in_use == 0).then(|| Err(error.clone()));
         }
-        let is_needed = state.in_use == 0 || state.waited.1 + waited >= WAIT_BUDGET;
+        let is_needed = state.in_use == 0 || state.waited.1 + waited >= GROW_AFTER_WAIT;
         if is_needed && !state.is_connecting && state.in_use < MAX_CONNECTIONS {
             (state.is_connecting, state.waited.1) = (true, Duration::ZERO);
             task::spawn(&Handle::current(), Arc::clone(self).connect());
@@ -256,12 +285,13 @@ impl ConnectionPool {
         self.keep(&mut state, PooledConnection::new(connection, LISTENER));
     }
 
-    /// Returns the connection that receives notifications, unless it stays in use for a while or has closed.
+    /// Takes the connection that receives notifications. Returns `None` if it has closed, or is still in use after a
+    /// short wait.
     pub(super) async fn take_listener(&self) -> Option<TakenConnection<'_>> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
         if !lock(&self.state).idle.contains_key(&LISTENER) {
-            drop(time::timeout(WAIT_BUDGET, changed).await);
+            drop(time::timeout(GROW_AFTER_WAIT, changed).await);
         }
         let mut state = lock(&self.state);
         let listener = state.idle.remove(&LISTENER)?;
@@ -294,7 +324,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Ends the connections, so that the server does not count them as abandoned when the process exits.
+    /// Closes the connections properly, so that the server does not count them as abandoned when the process exits.
     pub(super) async fn close(&self) {
         let closing = async {
             loop {
@@ -327,7 +357,7 @@ impl PooledConnection {
     }
 }
 
-/// A number that no other keeper has, above zero.
+/// A random positive number, which is large enough to be unique among all keepers.
 pub(super) fn random_id() -> i64 {
     let random = u64::from_ne_bytes(crate::base::random::bytes());
     (random >> 1 | 1).cast_signed()

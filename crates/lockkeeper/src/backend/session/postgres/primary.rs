@@ -1,4 +1,8 @@
-//! The search for the primary among the hosts of a URL.
+//! Finds the primary among the hosts of a URL, and opens the pool's connections to it.
+//!
+//! After a failover, two servers may both claim to be the primary, and only a flush reveals that one of them is
+//! deposed. A keeper should not mix their replies. So it treats one server as *current*: the one that has most recently
+//! accepted a new connection or confirmed a heartbeat. If a flush fails there, the next search tries that server last.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,12 +23,12 @@ use crate::error::Refusal;
 pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
     pub(super) round_trips: AtomicU64,
-    /// When the current server was started, which identifies it even behind a proxy. Only a flush reveals a deposed
-    /// primary, so all connections follow the latest new connection or confirmed heartbeat.
+    /// When the current server was started, in microseconds. Unlike its address, this identifies it even behind a
+    /// proxy.
     current: AtomicU64,
     /// The address of the current server, and whether a flush has failed there.
     last_used: Mutex<Option<(HostAddress, bool)>>,
-    last_refusal: Mutex<Option<Cause>>,
+    last_failure: Mutex<Option<Cause>>,
 }
 
 impl PrimarySearch {
@@ -34,7 +38,7 @@ impl PrimarySearch {
             round_trips: AtomicU64::new(0),
             current: AtomicU64::new(0),
             last_used: Mutex::default(),
-            last_refusal: Mutex::default(),
+            last_failure: Mutex::default(),
         }
     }
 
@@ -66,10 +70,10 @@ impl PrimarySearch {
         sink: Option<&NotificationSink>,
         mode: ServerMode,
     ) -> Result<PostgresConnection, StepError> {
-        *lock(&self.last_refusal) = None;
+        *lock(&self.last_failure) = None;
         let attempt = move |address| async move {
             let opened = PostgresConnection::open(&self.config, address, sink, mode).await;
-            *lock(&self.last_refusal) = opened.as_ref().err().map(|error| error.cause.clone());
+            *lock(&self.last_failure) = opened.as_ref().err().map(|error| error.cause.clone());
             opened.map_err(|error| StepError::none(error.cause))
         };
         let host = &search.hosts[0].0;
@@ -87,25 +91,28 @@ impl PrimarySearch {
         search.run(|address| attempt(Some(address)).boxed()).await
     }
 
-    /// Why the latest attempt of the latest search has failed. Other hosts may still be silent.
-    pub(super) fn last_refusal(&self) -> Option<Cause> {
-        lock(&self.last_refusal).clone()
+    /// Why the latest attempt of the latest search has failed. A caller that times out can report this while the search
+    /// still waits for other hosts.
+    pub(super) fn last_failure(&self) -> Option<Cause> {
+        lock(&self.last_failure).clone()
     }
 
-    /// Makes a server the current one, because it has confirmed a flush.
+    /// Makes the connection's server the current one, because it has just confirmed a flush.
     pub(super) async fn confirm(&self, connection: &mut PostgresConnection) {
-        // A connection to a pooler outlives the server behind it.
+        // A connection to a pooler may lead to another server by now, so read the server's start time again.
         if self.is_current(connection) || connection.check_server(ServerMode::Writable).await.is_ok() {
             self.follow(connection);
         }
     }
 
+    /// Makes the connection's server the current one.
     fn follow(&self, connection: &PostgresConnection) {
         *lock(&self.last_used) = connection.address.clone().map(|address| (address, false));
         self.current.store(connection.started, Ordering::Relaxed);
     }
 
-    /// Makes the next search try the server with this starting time last, unless another is already in use.
+    /// Makes the next search try the server with this start time last. It does nothing unless that is the current
+    /// server.
     pub(super) fn avoid(&self, started: u64) {
         if let Some((_, has_failed)) = &mut *lock(&self.last_used) {
             *has_failed |= self.current.load(Ordering::Relaxed) == started;

@@ -1,4 +1,8 @@
-//! One call of a procedure in `procedures.sql`.
+//! Builds and runs one `CALL` of a stored procedure.
+//!
+//! The procedures are in `postgres/v1/procedures.sql`. `perform_v1` is the general one, and takes the name of a step
+//! and a JSON request. `add_v1` and `remove_v1` are faster special cases (see `transaction/typed.rs`). All reply with
+//! JSON.
 
 use tokio_postgres::types::{ToSql, Type};
 
@@ -13,9 +17,11 @@ const UNCOUNTED_STEPS: [&str; 4] = ["heartbeat", "entries", "missing", "poll"];
 #[derive(Debug)]
 pub(super) struct ProcedureCall {
     procedure: &'static str,
-    /// The arguments between the lane and the reply.
+    /// The arguments from the session's id on. `run` adds the flush lock before them, and the reply parameter after
+    /// them.
     arguments: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
     pub(super) purpose: SchemaUse,
+    /// Whether the call counts as a round trip in the keeper's statistics.
     pub(super) is_counted: bool,
 }
 
@@ -49,9 +55,9 @@ impl ProcedureCall {
         self
     }
 
-    /// Returns the reply, in JSON.
-    pub(super) async fn run(&self, connection: &PostgresConnection, connection_kind: Option<i64>) -> Result<String, StepError> {
-        let mut values: Vec<(&(dyn ToSql + Sync), _)> = vec![(&connection_kind, Type::INT8)];
+    /// Calls the procedure, and returns its JSON reply. For `flush_lock`, see the field of `CallQueue` with that name.
+    pub(super) async fn run(&self, connection: &PostgresConnection, flush_lock: Option<i64>) -> Result<String, StepError> {
+        let mut values: Vec<(&(dyn ToSql + Sync), _)> = vec![(&flush_lock, Type::INT8)];
         values.extend(
             self.arguments
                 .iter()

@@ -1,13 +1,17 @@
-//! The entries whose removal may not be flushed. A crash of the server can restore them, and they would block their names
-//! for as long as the session lives.
+//! The entries that a session has removed, but whose removal may not be on disk yet.
+//!
+//! A release does not wait for a flush, so a crash of the server can restore its entry. That entry would block its name
+//! for as long as the session lasts. So the session (`session.rs`) remembers each removal here. It removes the entry
+//! again if it reappears, and forgets it once a flushed read has shown that it is gone.
 
 use super::rows::RowKey;
 use crate::base::random::HashMap;
 
 #[derive(Debug, Default)]
 pub(super) struct UnflushedRemovals {
-    /// By the entry's id, each with the number of its latest removal.
+    /// The removed entries by their ids. Each has the sequence number of its latest removal.
     keys: HashMap<i64, (RowKey, u64)>,
+    /// The sequence number of the latest removal of any entry.
     count: u64,
 }
 
@@ -25,7 +29,9 @@ impl UnflushedRemovals {
         self.keys.values().cloned().collect()
     }
 
-    /// Forgets a removal after a flushed read has lacked its entry, unless the entry had to be removed again since.
+    /// Forgets a removal, because a flushed read has not found its entry.
+    ///
+    /// If the entry was removed once more in the meantime, it stays, because that read may not cover the newer removal.
     pub(super) fn confirm(&mut self, (key, number): &(RowKey, u64)) {
         if self.keys.get(&key.id).is_some_and(|(_, latest)| latest == number) {
             self.keys.remove(&key.id);

@@ -1,4 +1,7 @@
-//! Names, entries and snapshots as the schema's procedure reads and writes them.
+//! Converts between the engine's entries and snapshots, and the rows that the stored procedures send as JSON.
+//!
+//! Names and texts are stored percent-encoded, and are called *escaped* in that form. On PostgreSQL, `Entry::key` has
+//! four parts on separate lines: the session, the entry's id, the owner id and the escaped name.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use crate::base::owner::Owner;
 
 pub(super) const APPLICANT: &str = "applicant";
 
-/// Leaves only printable ASCII, which a database of any encoding can store.
+/// Percent-encodes a text. The result is printable ASCII, which a database of any encoding can store.
 pub(super) fn escape(text: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     Cow::from(utf8_percent_encode(text, ESCAPED)).into_owned()
@@ -44,19 +47,19 @@ impl RowKey {
         }
     }
 
-    /// Like [`numbers`](Self::numbers), without parsing the whole key.
+    /// The [`numbers`](Self::numbers) of an entry, without parsing its whole key.
     pub(super) fn numbers_of(entry: &Entry) -> (i64, i64) {
         let mut numbers = entry.key.split('\n').map(|part| part.parse().unwrap_or_default());
         (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default())
     }
 
-    /// What identifies the entry among those of one name.
+    /// The session and the id, which identify the entry among those of one name.
     pub(super) const fn numbers(&self) -> (i64, i64) {
         (self.session, self.id)
     }
 }
 
-/// The fields are in the order of `describe` in the schema.
+/// An entry as the server sends it: a JSON array, whose order must match the SQL function `describe`.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct EntryRow {
     pub(super) session: i64,
@@ -67,7 +70,11 @@ pub(super) struct EntryRow {
     pub(super) token: Option<u64>,
     pub(super) tokens: Option<u32>,
     pub(super) text: Option<String>,
+    /// The time until the entry's session expires, or until a mark does. `None` for an entry of the reader's own
+    /// session.
     pub(super) ms_left: Option<u64>,
+    /// The time since the entry was granted or, if that is not recorded, added. Only a read without a session reports
+    /// it.
     pub(super) age_ms: Option<u64>,
 }
 
@@ -85,14 +92,14 @@ impl EntryRow {
             key: format!("{}\n{}\n{}\n{escaped_name}", self.session, self.id, self.owner),
             owner: Owner::from_text(&self.owner),
             is_foreign: false,
-            // A role that this client does not know blocks the name.
+            // A newer client may store a role that this one does not know. As `Process`, the entry blocks the name.
             role: role.unwrap_or(Role::Process),
             position: self.position,
             token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
             text: self.text.as_deref().map(unescape),
             session: self.ms_left.map(|_| format!("session {}", self.session)),
             time_left: self.ms_left.map(Duration::from_millis),
-            // The schema does not note when a reader has stopped waiting.
+            // The schema does not record when a waiting reader gets the lock, so its age would include the wait.
             held_for: self
                 .age_ms
                 .filter(|_| role != Some(Role::Reader))
@@ -101,7 +108,7 @@ impl EntryRow {
     }
 }
 
-/// The fields are in the order of `snapshots` in the schema.
+/// A snapshot as the server sends it: a JSON array, whose order must match the SQL function `snapshots`.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SnapshotRow {
     pub(super) revision: Option<u64>,
@@ -131,7 +138,8 @@ impl SnapshotRow {
     }
 }
 
-/// Whether the entry's session has run out of time, or is missing. The entry counts until it is deleted.
+/// Whether the entry's session has run out of time, or is missing. Such an entry still blocks others until it is
+/// deleted.
 pub(super) fn is_overdue(entry: &Entry) -> bool {
     entry.role != Role::Mark && entry.time_left == Some(Duration::ZERO)
 }

@@ -1,7 +1,10 @@
-//! Decides whether a call may run the schema's procedures, and installs them for a call that stores something.
+//! Checks Lockkeeper's schema before a call, and installs or upgrades it when a session is opened.
 //!
-//! A procedure runs with the caller's rights, so a role that can change it gains those. One rule follows: a superuser's
-//! login runs no code that another role can have written. Any other login may lock, and the doctor reports its risk.
+//! The check covers the schema's version, and whether this login can safely run the schema's procedures.
+//!
+//! A procedure runs with the rights of its caller. So a role that can change the procedure can act with the rights of
+//! every caller, and could make itself a superuser through a superuser's call. Therefore a superuser's login runs no
+//! code that another role can have written. Any other login may lock, and the doctor reports its risk.
 
 use std::time::Duration;
 
@@ -13,13 +16,14 @@ use crate::engine::StepError;
 use crate::error::Refusal;
 use crate::postgres::{MIGRATIONS, schema, survey};
 
-/// The version of this client.
+/// The version of the schema that this client needs.
 const VERSION: usize = MIGRATIONS.len();
 
 /// What a call needs the schema for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SchemaUse {
-    /// A read without a session. It fails with [`MUST_COPY`] if this login may not lock, or would take a risk.
+    /// A read without a session. It fails with [`MUST_COPY`] if the schema is not current, if this login lacks the
+    /// right to lock, or if running the schema's code would be a risk for it.
     Look,
     /// A call that concerns existing sessions or entries.
     Change,
@@ -27,19 +31,22 @@ pub(super) enum SchemaUse {
     Install,
 }
 
-/// The row of `survey.sql`.
+/// What the catalog says about the schema and this login: the result of `survey.sql`.
 #[derive(Debug, Deserialize)]
 pub(super) struct SchemaFacts {
     /// The versions of the clients that the schema serves, in ascending order.
     pub(super) versions: Vec<usize>,
-    /// Why this login, a superuser's, must not run the schema's code.
+    /// Set if this login is a superuser's and another role can change the schema's code. It has the error message.
     pub(super) distrust: Option<String>,
-    /// Who else can change that code, if it is every role, or if this login has rights beyond its grants.
+    /// Describes another role that can change the schema's code, if that is a risk. It is one if any role can do so, or
+    /// if this login has special rights, such as `CREATEROLE`.
     risk: Option<String>,
+    /// Whether this login may update the table of entries, which it needs in order to lock.
     pub(super) may_write: bool,
 }
 
 impl SchemaFacts {
+    /// Runs the survey. Fails if the schema has retired this client's version.
     pub(super) async fn read(connection: &PostgresConnection) -> Result<Self, StepError> {
         let name = &connection.config.schema;
         let server = &connection.server;
@@ -56,10 +63,12 @@ impl SchemaFacts {
         }
     }
 
+    /// Whether the schema serves this client's version.
     pub(super) fn is_current(&self) -> bool {
         self.versions.contains(&VERSION)
     }
 
+    /// Fails unless a call with this purpose may run the schema's procedures.
     pub(super) fn allow(&self, purpose: SchemaUse, server: &str) -> Result<(), StepError> {
         match (purpose, &self.distrust) {
             (SchemaUse::Look, _) if self.is_current() && self.may_write && self.risk.is_none() => Ok(()),
@@ -72,7 +81,9 @@ impl SchemaFacts {
     }
 }
 
-/// Checks the schema before a call. `known` has what this connection has found before, and saves that request.
+/// Checks that a call may run, and first installs or upgrades the schema if the call opens a session.
+///
+/// `known` caches the facts for this connection. If they allow the call, no request is needed.
 pub(super) async fn admit(
     connection: &PostgresConnection,
     known: &mut Option<SchemaFacts>,
@@ -87,7 +98,7 @@ pub(super) async fn admit(
     let mut facts = read().await?;
     if purpose == SchemaUse::Install && !facts.is_current() {
         let statement = schema(&connection.config.schema).map_err(malformed_reply)?;
-        // The new session's flush covers this commit too.
+        // The installation needs no flush of its own. Opening the session flushes next, which covers this commit too.
         let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms'; \
             SET LOCAL synchronous_commit = off";
         let statements = format!("{settings};\n{statement}");

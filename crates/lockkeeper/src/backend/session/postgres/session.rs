@@ -1,4 +1,14 @@
-//! A session, and the changes that a keeper makes in it.
+//! A session on PostgreSQL: implements the trait `Session` on a row of the table `session`.
+//!
+//! Heartbeats extend the row's expiry time. Three things that etcd and ZooKeeper do by themselves are the client's job
+//! here:
+//!
+//! - **Expiring other sessions.** An entry is *overdue* if its session has run out of time. A commit that finds such an
+//!   entry expires that session, and removes the entry.
+//! - **Stopping unanswered commits.** Each commit carries the session's *generation*, a counter. `settle` raises the
+//!   counter, and the server then refuses the commits of older generations.
+//! - **Making removals last.** A removal does not wait for the disk, so a server crash can *restore* the entry. The
+//!   session remembers its removals until they are known to be durable, and removes a restored entry again.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -23,7 +33,9 @@ use crate::base::name::Name;
 use crate::base::random::HashSet;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
-/// How often one commit removes dead entries and looks again. The excerpt of a long queue shows only some of them.
+/// How often one commit may remove overdue or restored entries and read again.
+///
+/// Once may not be enough, because the excerpt of a long queue shows only some of them.
 const MAX_CLEARINGS: usize = 8;
 
 #[derive(Debug)]
@@ -32,18 +44,21 @@ pub(super) struct PostgresSession {
     clock: Arc<dyn Clock>,
     id: i64,
     proof: Arc<SessionProof>,
+    /// The id of the session's next entry.
     next_entry: AtomicI64,
     /// The generation of new commits.
     generation: AtomicU64,
-    /// The server refuses the generations below this one. Locked while it is raised.
+    /// The server is known to refuse all generations below this one. Locked while it is raised.
     settled: tokio::sync::Mutex<u64>,
     removed: Mutex<UnflushedRemovals>,
-    /// No other call can delay these.
+    /// The heartbeats have their own queue, so that they never wait behind other calls.
     heartbeats: CallQueue,
-    /// The numbers of the last heartbeat that was sent, and of the last that was confirmed.
+    /// The number of the last heartbeat that was sent.
     sent_heartbeat: AtomicU64,
+    /// The number of the last heartbeat that the server has confirmed. Each heartbeat carries it. If the session's row
+    /// has a lower number, the database has been restored from a backup.
     confirmed_heartbeat: AtomicU64,
-    /// The heartbeat that has last revealed a restore.
+    /// The number of the last heartbeat that has revealed such a restore, or 0.
     restored_at: AtomicU64,
 }
 
@@ -84,13 +99,17 @@ impl PostgresSession {
         call.inspect_err(check).boxed()
     }
 
-    /// Commits, and then removes the dead entries that it has found. So a dead holder never makes a name look busy.
+    /// Commits the changes, and then removes any overdue or restored entries in the snapshots.
+    ///
+    /// If it has removed any, it reads again, or retries a commit whose condition had failed. So the entry of a crashed
+    /// holder does not make a name look busy after its session's timeout.
     async fn commit_and_clear(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let mut committed = self.send(changes).await?;
         let mut is_flushed = changes.iter().any(|change| !change.add.is_empty());
         let reads = |must_be_durable| Vec::from_iter(changes.iter().map(|change| change.only_reading(must_be_durable)));
         for _ in 0..MAX_CLEARINGS {
-            // After a failure the first reply is still true, because an entry counts until it is deleted.
+            // If the removal fails, the earlier snapshots are still correct, because an entry counts until it is
+            // deleted.
             if self.clear(&committed.snapshots).await != Ok(true) {
                 break;
             } else if !committed.is_applied {
@@ -101,7 +120,8 @@ impl PostgresSession {
                 break;
             }
         }
-        // A writer's token is the revision, which a crash must not take back.
+        // A writer's fencing token is the revision of the snapshot that grants the lock. If a crash undid that
+        // revision, a later writer could get a lower token. So read again, with a flush.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
             let flushed = self.send(&reads(true)).await;
@@ -110,6 +130,7 @@ impl PostgresSession {
         Ok(committed)
     }
 
+    /// Sends the changes as one transaction.
     async fn send(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let reply = loop {
             let next_id = || self.next_entry.fetch_add(1, Ordering::Relaxed);
@@ -117,7 +138,8 @@ impl PostgresSession {
             let generation = self.generation.load(Ordering::Relaxed);
             request.generation = (!request.is_read()).then_some(generation);
             match (self.checked(self.database.queue(request.may_flush()).transact(request))).await {
-                // The failure of another caller has ended the generation.
+                // Another caller has raised the generation while this request was on its way. Retry in the new
+                // generation.
                 Err(error) if error == SETTLED && generation < self.generation.load(Ordering::Relaxed) => {}
                 reply => break reply?,
             }
@@ -135,7 +157,7 @@ impl PostgresSession {
         })
     }
 
-    /// Removes restored entries, and those of expired sessions. Returns whether the snapshots had any.
+    /// Removes the restored and the overdue entries in the snapshots. Returns whether there were any.
     async fn clear(&self, snapshots: &[Snapshot]) -> Result<bool, StepError> {
         let mut dead = BTreeMap::<_, Vec<_>>::new();
         for entry in snapshots.iter().flat_map(|snapshot| &snapshot.entries) {
@@ -153,11 +175,13 @@ impl PostgresSession {
         Ok(!dead.is_empty())
     }
 
+    /// Whether this session has removed the entry before, so that a crash or a failover must have brought it back.
     fn is_restored(&self, entry: &Entry) -> bool {
         let (session, id) = RowKey::numbers_of(entry);
         session == self.id && lock(&self.removed).contains(id)
     }
 
+    /// Remembers the removal of own entries, and tells the local watches of their names.
     fn note_removal(&self, entries: &[Entry]) {
         for key in entries.iter().map(RowKey::of) {
             self.database.watches.after_own_change(&key.name);
@@ -167,11 +191,13 @@ impl PostgresSession {
         }
     }
 
-    /// Looks up the entries that were removed since the last call, and removes again those that a crash has restored.
+    /// Checks the remembered removals with a flushed read. It forgets the entries that are gone, and removes the others
+    /// again.
     async fn confirm_removals(&self) -> Result<(), StepError> {
         let removals = lock(&self.removed).to_vec();
         if !removals.is_empty() {
-            // A backup that has these entries lacks this heartbeat, so its restore is noticed after they are forgotten.
+            // A backup could still bring these entries back after they are forgotten. Such a backup is older than this
+            // heartbeat, so a later heartbeat will detect the restore.
             self.heartbeat().await?;
         }
         for page in removals.chunks(ROWS_PER_PAGE) {
@@ -206,7 +232,7 @@ impl PostgresSession {
         Ok(entries)
     }
 
-    /// Callers that wait for the same request share it.
+    /// Makes the server refuse all commits that were sent so far. Concurrent callers share one request.
     async fn raise_generation(&self) -> Result<(), StepError> {
         let latest_in_use = self.generation.load(Ordering::Relaxed);
         let mut settled = self.settled.lock().await;
@@ -269,7 +295,8 @@ impl Session for PostgresSession {
     }
 
     fn has_added(&self, entry: &Entry) -> bool {
-        // A restored entry may be ahead of the holder, so its owner must not take it back.
+        // A restored entry does not count. It may be ahead of the present holder in the queue, so its owner would
+        // wrongly get the lock by taking it back.
         RowKey::numbers_of(entry).0 == self.id && !self.is_restored(entry)
     }
 
@@ -288,7 +315,10 @@ impl Session for PostgresSession {
         self.checked(self.list_entries())
     }
 
-    /// A listing walks all dead rows of the session, so only a restore from a backup causes one.
+    /// Reports only restores from a backup, and repairs the effects of a crash itself with `confirm_removals`.
+    ///
+    /// A reported restore makes the engine list all entries of the session. That is expensive, because the server also
+    /// walks the session's deleted rows.
     fn restores(&self) -> SessionFuture<'_, Option<u64>> {
         self.checked(async {
             self.confirm_removals().await?;

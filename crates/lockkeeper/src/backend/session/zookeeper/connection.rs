@@ -1,7 +1,9 @@
-//! One connection to one member, which ends at its first failure.
+//! One connection to one ZooKeeper member. It ends at its first failure, and the session then opens a new one.
 //!
-//! Left alone, the driver would reconnect unnoticed, stay with a member that answers only pings, and send requests
-//! long after their callers gave up. The client therefore runs the driver's task itself, and drops it in time.
+//! The driver (`zookeeper-client`) normally spawns a background task that owns the socket. Left alone, that task would
+//! reconnect unnoticed, stay with a member that replies only to pings, and send requests long after their callers gave
+//! up. So this module catches the task when the driver spawns it, and runs it itself. To close the connection, it drops
+//! the task.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -34,16 +36,21 @@ use crate::base::task;
 use crate::connect::ServerStream;
 use crate::engine::{SessionProof, StepError};
 
-/// Further calls wait in the client. A session has only one connection, so a heartbeat waits for those in flight.
+/// The most calls in flight. Further ones wait in the client.
+///
+/// A session has only one connection, on which replies arrive in order. So each call in flight can delay a heartbeat.
 const MAX_IN_FLIGHT: usize = 64;
 
 /// The driver's task, which owns the socket.
 type DriverTask = BoxFuture<'static, ()>;
 
-/// Is set when a connection closes. A wait for it is then ready even if its task has used up its scheduling budget.
+/// A flag that is set when a connection closes.
+///
+/// It is a `SetOnce`, because a wait for that is ready even if the task has used up tokio's cooperative scheduling
+/// budget. So `ZooKeeperConnection::event` always sees the flag before it polls a watcher.
 pub(super) type ClosedFlag = Arc<SetOnce<()>>;
 
-/// Receives the task that the driver spawns.
+/// A fake executor that catches the task which the driver spawns, instead of running it.
 struct TaskCatcher(Cell<Option<DriverTask>>);
 
 impl spawns_core::Spawn for TaskCatcher {
@@ -52,7 +59,7 @@ impl spawns_core::Spawn for TaskCatcher {
     }
 }
 
-/// Like [`start`], with TLS. The returned task also runs the tunnel.
+/// Like [`start`], but over the TLS stream `server`. The returned task also runs the tunnel to it (see `tunnel.rs`).
 pub(super) async fn start_encrypted(
     connector: Connector,
     session_timeout: Duration,
@@ -64,7 +71,8 @@ pub(super) async fn start_encrypted(
         if let Err(error) = tunnel.forward(server, session_timeout).await {
             tracing::debug!(%error, "the TLS connection has ended");
         }
-        // The driver must still read the last reply, and must never find another program on the port.
+        // Keep the tunnel's port open until the driver's task is dropped. The driver may still have to read the last
+        // reply, and if it reconnects, it must not find another program on that port.
         std::future::pending::<Infallible>().await
     });
     let started = tokio::select! {
@@ -95,15 +103,18 @@ pub(super) async fn start(
     .await
 }
 
-/// Sends a write that changes nothing. Later reads of the connection include every write that was answered before.
+/// Sends a write that changes nothing, to bring the member up to date.
 ///
-/// `sync` would not do, because a deposed leader answers it without asking a quorum.
+/// Later reads on this connection include every write that was confirmed to any client before. The request is sent at
+/// once, even before the future is polled. ZooKeeper's `sync` would not do, because a leader that has been replaced
+/// replies to it without asking a quorum.
 pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<()>> {
     let mut writer = client.new_multi_writer();
     let sent = writer.add_check_version("/", -1).map(|()| writer.commit());
     async {
         match sent?.await {
-            // The leader checks the session first, and a refusal is committed like any other transaction.
+            // A refusal for lack of permission is just as good. The leader checks the session first, and commits a
+            // refused transaction like any other.
             Ok(_)
             | Err(MultiWriteError::OperationFailed {
                 source: DriverError::NoAuth,
@@ -114,32 +125,38 @@ pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<
     }
 }
 
-/// The member, the session and the timing of a connection.
+/// The settings of a connection: its member, its session's proof, and its timeouts.
 #[derive(Debug)]
 pub(super) struct MemberTerms {
     pub(super) address: String,
+    /// The servers' `tickTime`, as the URL states it or the probe has estimated it.
     pub(super) tick: Duration,
-    /// How long requests may be pending without any of them being answered.
+    /// How long requests may be pending without any reply, before the connection is closed.
     pub(super) silence_timeout: Duration,
     pub(super) proof: Arc<SessionProof>,
+    /// Where the connection records that a slow member still replies. See `Ensemble::last_progress`.
     pub(super) progress: Arc<AtomicMoment>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
-/// What the watch of an entry's node has found.
+/// The state of the watch on one entry's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NodeWatch {
+    /// The member has not yet replied to the request for the watch.
     Requested,
+    /// The node existed when the watch was set, and has not changed since.
     Present,
+    /// The node has changed or is gone, or the connection has failed.
     Ended(Result<EventType, StepError>),
 }
 
 /// The nodes that a connection watches, by path.
 ///
-/// A watch is shared, and stays until its node changes. Every entry is removed sooner or later, so cancelling the watch
-/// would only add a request to each hand-off.
+/// Local callers share the watch of a node. It stays until the node changes, even if no caller is left. Every entry is
+/// removed sooner or later, so cancelling the watch would only add a request to each hand-off.
 pub(super) type WatchedNodes = Mutex<HashMap<String, watch::Receiver<NodeWatch>>>;
 
+/// An open connection of one session. Dropping it closes the socket.
 #[derive(Debug)]
 pub(super) struct ZooKeeperConnection {
     terms: MemberTerms,
@@ -151,15 +168,19 @@ pub(super) struct ZooKeeperConnection {
 
 #[derive(Debug)]
 struct MemberTraffic {
-    /// The driver ends the session when the last reference is dropped, if its task still runs.
+    /// The driver's handle. Dropping the last reference makes the driver end the session, provided that its task still
+    /// runs. `end_session` does that.
     client: Option<Arc<Client>>,
     last_reply: Instant,
     last_probe: Instant,
+    /// The latest heartbeat, which the next one will prove (see `liveness.rs`).
     unproven: SignOfLife,
 }
 
 impl ZooKeeperConnection {
-    /// Runs the driver's task, and proves the request for the session, which was `sent` then.
+    /// Starts the driver's task, and establishes the first proof of the session on this connection.
+    ///
+    /// `sent` is when the request to open or resume the session was sent. One write proves that the leader has seen it.
     pub(super) async fn establish(
         client: Client,
         mut driver: DriverTask,
@@ -170,8 +191,9 @@ impl ZooKeeperConnection {
         let mut state = client.state_watcher();
         let closing = Arc::clone(&closed);
         task::spawn(&Handle::current(), async move {
-            // The driver logs every path, and paths contain owner ids. Without a subscriber this must be left alone,
-            // because setting any makes `tracing` stop forwarding to `log` in the whole process.
+            // Silence the driver, because it logs every path, and paths contain owner ids. Skip this if the application
+            // has no `tracing` subscriber. Setting any subscriber would stop `tracing` from forwarding to `log` in the
+            // whole process.
             if !tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
                 driver = Box::pin(driver.with_subscriber(Dispatch::none()));
             }
@@ -215,12 +237,13 @@ impl ZooKeeperConnection {
         let _ = self.closed.set(());
     }
 
-    /// The error for a request that was not sent, or for a watch.
+    /// The error for a closed connection. It reports no effect, so it suits only a watch or a request that was not
+    /// sent.
     pub(super) fn lost(&self) -> StepError {
         StepError::none(step_error(&DriverError::ConnectionLoss, &self.terms.address).cause)
     }
 
-    /// Makes requests, and closes the connection if they get no answer.
+    /// Runs requests, and closes the connection if the member stays silent for too long.
     pub(super) async fn run<T, F: Future<Output = DriverResult<T>>>(
         &self,
         requests: impl FnOnce(Arc<Client>) -> F,
@@ -229,7 +252,7 @@ impl ZooKeeperConnection {
         self.run_at_once(requests).await
     }
 
-    /// Like [`run`](Self::run), ahead of the calls that wait in the client.
+    /// Like [`run`](Self::run), but without waiting for the limit on calls in flight.
     pub(super) async fn run_at_once<T, F: Future<Output = DriverResult<T>>>(
         &self,
         requests: impl FnOnce(Arc<Client>) -> F,
@@ -254,7 +277,8 @@ impl ZooKeeperConnection {
                     }
                     break result.map_err(|error| step_error(&error, &self.terms.address));
                 }
-                // Replies arrive in order, so the member is still working on earlier requests.
+                // Another call has got a reply meanwhile. Replies arrive in order, so the member is still working on
+                // earlier requests. Count the timeout from that reply.
                 Err(_) if lock(&self.traffic).last_reply > since => since = lock(&self.traffic).last_reply,
                 Err(_) => {
                     break Err(StepError::no_answer(&self.terms.address, timeout));
@@ -269,7 +293,10 @@ impl ZooKeeperConnection {
         result
     }
 
-    /// Notes that a slow member still answers, because a call of several round trips shows that only at its end.
+    /// Probes the member during a slow call, and records each reply as progress.
+    ///
+    /// A call may take several round trips, and reports only its end. Without the probes, a slow member would look
+    /// silent.
     async fn follow_progress(&self, client: &Client) -> Infallible {
         loop {
             sleep(NO_REPLY_AFTER).await;
@@ -290,7 +317,10 @@ impl ZooKeeperConnection {
         is_due
     }
 
-    /// Waits for the event of a watcher. Polling one after the end of the driver's task would panic.
+    /// Waits for an event, such as that of a watcher, and fails when the connection closes.
+    ///
+    /// The check for a closed connection comes first, because polling a watcher after the end of the driver's task
+    /// would panic.
     pub(super) async fn event<T>(&self, event: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
             biased;
@@ -300,12 +330,14 @@ impl ZooKeeperConnection {
         }
     }
 
-    /// Finds a member that is frozen or cut off, which would leave a waiter unaware of a release.
+    /// Probes the member while a watch waits in silence. If the member were frozen or cut off, a waiter would otherwise
+    /// never learn of a release.
     async fn probe_while_silent(&self) -> Infallible {
         loop {
             sleep(PING_INTERVAL / 2).await;
             if self.claim_probe(PING_INTERVAL) {
-                // This needs the leader but not its disk. Without a reply, `run` closes the connection.
+                // `sync` needs a reply from the leader, but no disk write. Without a reply, `run_at_once` closes the
+                // connection.
                 drop(self.run_at_once(async |client| client.sync("/").await).boxed().await);
             }
         }
@@ -320,7 +352,8 @@ impl ZooKeeperConnection {
         })
     }
 
-    /// Proves the previous heartbeat, as soon as that is possible.
+    /// Sends a heartbeat, whose reply proves the previous one. It first waits until a tick has passed since that one's
+    /// reply.
     pub(super) async fn heartbeat(&self) -> Result<(), StepError> {
         let due = lock(&self.traffic).unproven.provable_from(self.terms.tick);
         self.event(sleep(due.since(self.now()))).await?;
@@ -331,6 +364,7 @@ impl ZooKeeperConnection {
         Ok(())
     }
 
+    /// Ends the session on the servers, by dropping the driver's handle and waiting until its task has finished.
     pub(super) async fn end_session(&self) -> Result<(), StepError> {
         let client = lock(&self.traffic).client.take();
         let state = client.ok_or_else(|| self.lost())?.state_watcher();

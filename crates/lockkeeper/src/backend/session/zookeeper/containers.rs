@@ -1,7 +1,11 @@
-//! Deletes the containers that a session has emptied.
+//! Deletes the parent nodes that a session has left empty.
 //!
-//! The servers delete only about 150 containers a second, which a service that locks new names easily exceeds. A
-//! client cannot tell a container from a persistent node, so Lockkeeper marks its own, and deletes no other parent.
+//! The parent of a name's entries is a *container*, a kind of node that the servers delete some time after its last
+//! child. But they delete only about 150 containers a second, and a service that locks ever new names easily creates
+//! more. So the keeper deletes its empty containers itself.
+//!
+//! A client cannot tell a container from a persistent node, which another application may need. So Lockkeeper writes a
+//! fixed text into the containers that it creates, and deletes no other parent.
 
 use std::time::Duration;
 
@@ -17,21 +21,21 @@ use crate::base::lock;
 /// The data of each container that Lockkeeper creates.
 pub(super) const CONTAINER_MARK: &str = "lockkeeper";
 
-/// A container stays for this time after its last use, because a name that is used again would need a new one.
+/// How long an empty container is kept after its last use. A name that is locked again soon can then reuse it.
 pub(super) const CONTAINER_IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// How many containers one transaction deletes.
 pub(super) const CONTAINERS_PER_REQUEST: usize = 200;
 
 impl NodeTree {
-    /// Forgets the emptied parents that have been unused for `idle`, and returns them.
+    /// Removes and returns the possibly empty parents that have been unused for at least `idle`.
     pub(super) fn take_emptied(&self, idle: Duration) -> Vec<String> {
         let mut parents = lock(&self.emptied);
         let unused = parents.extract_if(|_, used| used.elapsed() >= idle);
         unused.map(|(path, _)| path).collect()
     }
 
-    /// Takes note that the node at `path` is about to be deleted.
+    /// Records that the node at `path` is about to be deleted, so that its parent may become empty.
     pub(super) fn note_deletion(&self, path: &str) {
         if parent_of(path) != self.root {
             lock(&self.emptied).insert(parent_of(path).to_owned(), Instant::now());
@@ -55,7 +59,8 @@ impl NodeTree {
         }
         match writer.commit().await {
             Ok(_) => Ok(!empty.is_empty()),
-            // One of them is in use again, or gone.
+            // One of the nodes has a new child or is already gone, which fails the whole transaction. Delete them one
+            // by one.
             Err(MultiWriteError::OperationFailed { .. }) => {
                 let results = join_all(empty.iter().map(|path| client.delete(path, None))).await;
                 Ok(results.iter().any(Result::is_ok))

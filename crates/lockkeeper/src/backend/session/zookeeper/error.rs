@@ -1,11 +1,15 @@
-//! Converts the driver's errors.
+//! Converts the errors of the ZooKeeper driver into `StepError`s.
+//!
+//! Each error says whether the request may have had an effect, and its message tells the operator what to do.
 
 use zookeeper_client::Error as DriverError;
 
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The text of the driver's error for a transaction that does not fit.
+/// The message for a transaction that would make its session too large (see `size.rs`).
+///
+/// Lockkeeper raises that error itself, as the driver's `BadArguments`, and `step_error` recognizes it by this text.
 pub(super) const SESSION_FULL: &str = "one keeper may have 1 MB of paths on ZooKeeper, which is about 8,000 holds, \
     waiters and permits with short names; release some, limit concurrent calls, or spread them over more keepers";
 

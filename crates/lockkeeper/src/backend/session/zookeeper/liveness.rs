@@ -1,10 +1,15 @@
-//! The deadline rule: which requests prove that the leader has restarted a session's timeout.
+//! Decides which replies prove that a ZooKeeper session is alive. A holder's deadline depends on that proof.
 //!
-//! Only the leader expires sessions. A follower answers pings and reads by itself, even while it is cut off, and
-//! reports its active sessions only when the leader pings it, twice in a tick. Reports and writes share one ordered
-//! channel. An answered write therefore proves the requests that *the same member* had received a tick earlier.
+//! Only the leader expires sessions, so a heartbeat counts only once the leader has learned of it. A follower replies
+//! to pings and reads by itself, even while it is cut off from the leader. It reports its active sessions to the leader
+//! only twice in a *tick*, the servers' `tickTime`.
 //!
-//! A request to open or resume a session goes to the leader at once, so any later answered write proves it.
+//! Those reports travel on the same ordered channel as the writes that the follower forwards. So each heartbeat is a
+//! write, sent at least one tick after the reply to the previous heartbeat. By then the follower has sent the report of
+//! that previous heartbeat, and the new write travels behind it. The reply to the new write thus proves the *previous*
+//! heartbeat, provided that both went to the same member.
+//!
+//! A request to open or resume a session goes to the leader at once, so the reply to any later write proves it.
 
 use std::time::Duration;
 
@@ -13,24 +18,32 @@ use crate::base::clock::Moment;
 /// The client asks for a session of at least this many ticks, so that no heartbeat has to wait for long.
 pub(super) const WANTED_TICKS: u32 = 6;
 
-/// A proof gets two ticks old, so a shorter session would leave no time to change the member.
+/// The shortest session that the client accepts, in ticks.
+///
+/// A proof can be two ticks old before the next one replaces it. A shorter session would leave no time to switch
+/// members.
 pub(super) const REQUIRED_TICKS: u32 = 4;
 
-/// The latest heartbeat of one connection, which is not proven yet.
+/// When a heartbeat was sent and answered. Each connection keeps this for its latest heartbeat, which is not proven
+/// yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SignOfLife {
     pub(super) sent: Moment,
-    /// The tick counts from here, because the request may have been delayed until just before its reply.
+    /// When the reply arrived. The wait of one tick counts from here, because the member may have received the request
+    /// only just before.
     pub(super) answered: Moment,
 }
 
 impl SignOfLife {
-    /// When a write may be sent to prove this sign.
+    /// The earliest time at which a write can be sent that proves this heartbeat.
     pub(super) fn provable_from(self, tick: Duration) -> Moment {
         self.answered.plus(tick)
     }
 
-    /// Takes note of an answered write. Returns the moment from which it proves the session, if any.
+    /// Handles the reply to a later write.
+    ///
+    /// If the write was sent late enough, it proves this heartbeat and takes its place. The result is then the time at
+    /// which this heartbeat was sent. An earlier write changes nothing.
     pub(super) fn follow_with(&mut self, write: Self, tick: Duration) -> Option<Moment> {
         (write.sent >= self.provable_from(tick)).then(|| std::mem::replace(self, write).sent)
     }

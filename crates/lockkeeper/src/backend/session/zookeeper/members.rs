@@ -1,4 +1,7 @@
-//! Finds a member that works, and opens or resumes a session there.
+//! Finds a ZooKeeper member that works, and opens or resumes a session there.
+//!
+//! A session calls `connect` when it opens, and again whenever its connection has failed. The members are first tested
+//! with a short probe (`probe.rs`). Only the first one to pass gets the request for the real session.
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -24,9 +27,13 @@ use crate::error::{Error, Refusal};
 
 const MAX_TICK: Duration = Duration::from_secs(60 * 60);
 
-/// A member is left after this part of the session timeout. A third may have passed before, which leaves over a third.
+/// The client leaves a silent member after a quarter of the session timeout at the latest.
+///
+/// The session's proof may already be a third of the timeout old when the silence begins. That leaves more than a third
+/// for resuming the session at another member.
 const SILENCES_PER_TIMEOUT: u32 = 4;
 
+/// The keeper's access to the ZooKeeper servers. Each session has a connection of its own.
 #[derive(Debug)]
 pub(crate) struct ZooKeeperEnsemble {
     pub(super) config: SessionConfig,
@@ -63,7 +70,9 @@ impl ZooKeeperEnsemble {
         })
     }
 
-    /// Resumes a session, or opens one. After that, the member has applied every earlier write of the session.
+    /// Connects to a member, and resumes the given session or opens a new one.
+    ///
+    /// When this returns, the member has applied every earlier write of the session.
     pub(super) async fn connect(
         &self,
         session_timeout: Duration,
@@ -72,7 +81,7 @@ impl ZooKeeperEnsemble {
         let options = &self.config.options;
         let old_timeout = resumed.map(|session| session.proof.timeout);
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
-        // Servers that have answered before may just have become slow.
+        // If the servers have replied before, they may only have become slow, so the search gets a longer timeout.
         let search_timeout = if lock(&self.previous).is_some() {
             self.pace.silence_timeout(options.connect_timeout, session_timeout)
         } else {
@@ -102,14 +111,16 @@ impl ZooKeeperEnsemble {
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
         };
-        // The driver needs two round trips, where the probe has needed one.
+        // The driver needs two round trips where the probe needed one, so allow three times the duration of the search.
         let search_timeout = search_timeout.max(started.elapsed() * 3).min(longest_silence);
         let connected = timeout(search_timeout, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, search_timeout)))?;
         let (client, driver) = connected
             .map_err(|error| self.stream_error(address, &error))?
             .and_then(|started| match resumed {
-                // ClickHouse Keeper silently replaces an expired session, and another member may have other limits.
+                // Treat the session as expired in two more cases. ClickHouse Keeper, a compatible server, silently
+                // replaces an expired session with a new one. And a member with other settings may grant a shorter
+                // timeout than the proof assumes.
                 Some(old) if started.0.session_id() != old.info.id() || started.0.session_timeout() < wanted => {
                     Err(DriverError::SessionExpired)
                 }
@@ -165,13 +176,15 @@ impl ZooKeeperEnsemble {
         let search = HostSearch {
             previous: previous.as_ref(),
             stagger: hedge_delay(search_timeout),
-            // Each probe has its own limit, so that the error names the silent members.
+            // Each probe has its own timeout, which ends before this one. So the error can name the silent members.
             timeout: search_timeout.saturating_mul(2),
             ..HostSearch::of(&self.config.members)
         };
         search.run(|member| self.probe(member, search_timeout).boxed()).await
     }
 
+    /// Probes one member. Returns it with the tick, which is half of its shortest session timeout unless the URL states
+    /// it.
     async fn probe(&self, member: HostAddress, search_timeout: Duration) -> Result<(HostAddress, Duration), StepError> {
         let ask = async {
             let mut was_closed = false;
@@ -180,7 +193,8 @@ impl ZooKeeperEnsemble {
                 match probe::shortest_timeout(&mut stream).await {
                     Ok(Some(shortest)) => return Ok(shortest),
                     Ok(None) => {}
-                    // A busy member may also just close the connection when the probe's session expires.
+                    // An overloaded member may also just close the connection when the probe's short session expires.
+                    // Retry that once.
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !was_closed => was_closed = true,
                     Err(error) => return Err(error),
                 }
@@ -200,6 +214,7 @@ impl ZooKeeperEnsemble {
     }
 }
 
+/// Fails if the granted session timeout is too short for the proof in `liveness.rs`.
 fn check_timeout(granted: Duration, tick: Duration) -> Result<(), StepError> {
     if granted >= tick * REQUIRED_TICKS {
         return Ok(());

@@ -1,8 +1,13 @@
-//! Keeps a copy of a long list of children, so that one listing serves all of a keeper's callers.
+//! A *mirror*: a local copy of a node's long list of children, which all of a session's callers share.
 //!
-//! A recursive watch names each child that is created or deleted, and its events arrive before any reply that shows
-//! their effect. A parent's `cversion` counts those same changes. So a caller reads only the parent's `Stat`, and
-//! applies as many events as that has counted. The result is what a listing would have returned.
+//! Without it, each waiter in a long queue would list all children, and the traffic would grow with the square of the
+//! queue's length. With it, the session lists them once, and keeps the copy current with a recursive watch. That watch
+//! reports each child that is created or deleted.
+//!
+//! A read must still be as fresh as a listing would be. The parent's `Stat` (its metadata) has the field `cversion`,
+//! which counts the same changes as the watch reports. And ZooKeeper delivers an event before any reply that shows its
+//! effect. So a caller reads only the `Stat`, and applies as many events as `cversion` has risen. The mirror then has
+//! exactly what a listing would have returned.
 
 use std::mem::take;
 use std::sync::{Arc, Mutex, Weak};
@@ -20,7 +25,8 @@ use crate::base::lock;
 use crate::base::random::HashMap;
 use crate::base::task;
 
-/// A mirror and its watch end after this time without a read, or after twice that.
+/// How often unused mirrors are dropped, with their watches. A mirror thus ends after one to two such periods without
+/// use.
 const MIRROR_IDLE_TIME: Duration = Duration::from_secs(2);
 
 /// Parses the name of a child, if it is an entry.
@@ -28,22 +34,26 @@ pub(super) type ChildParser<'a> = &'a (dyn Fn(&str) -> Option<Entry> + Sync);
 
 /// The children of one node.
 pub(super) struct ChildMirror {
+    /// The name of each child, with its parsed entry if it is one.
     pub(super) children: HashMap<String, Option<Entry>>,
-    /// The parent at the time of `children`.
+    /// The parent's metadata at the time of `children`.
     pub(super) stat: Stat,
     watcher: PersistentWatcher,
-    /// Polling the watcher after the end of its connection would panic.
+    /// Whether the watcher's connection has closed. Polling the watcher after that would panic.
     closed: ClosedFlag,
 }
 
-/// A parent that had many children. Its mirror is made at the next read, so a lone waiter needs none.
+/// A parent whose last listing had many children. Its mirror is made only at the next read, so a lone waiter needs
+/// none.
 struct LongList {
     mirror: Arc<tokio::sync::Mutex<Option<ChildMirror>>>,
+    /// Whether a read has found the list long since the last check for unused mirrors.
     is_recent: bool,
 }
 
 type LongLists = Mutex<HashMap<String, LongList>>;
 
+/// The mirrors of one session, by the path of the parent.
 pub(super) struct ChildMirrors {
     lists: Arc<LongLists>,
     /// The flag of the session's latest connection.
@@ -58,7 +68,7 @@ impl ChildMirrors {
         }
     }
 
-    /// Makes new mirrors on another connection.
+    /// Records that the session has a new connection, which later mirrors will use.
     pub(super) fn move_to(&self, closed: ClosedFlag) {
         *lock(&self.closed) = closed;
     }
@@ -67,7 +77,7 @@ impl ChildMirrors {
         lock(&self.lists).contains_key(path)
     }
 
-    /// Takes note of a listing.
+    /// Records how many children a listing has returned. If they are many, the next read of `path` makes a mirror.
     pub(super) fn note_listing(&self, path: &str, children: usize) {
         if children > SHORT_QUEUE && !self.is_long(path) {
             let mirror = Arc::default();
@@ -77,7 +87,9 @@ impl ChildMirrors {
         }
     }
 
-    /// Reads the mirror of `path` at the time of `stat` or later. Returns `None` if the caller must list the children.
+    /// Calls `read` with the mirror of `path`, which is then at least as new as `stat`.
+    ///
+    /// Returns `None` if there is no usable mirror, so that the caller must list the children.
     pub(super) async fn read<T>(
         &self,
         client: &Client,
@@ -100,6 +112,7 @@ impl ChildMirrors {
     }
 }
 
+/// Removes the mirror of `path` once it is unused.
 async fn expire(lists: Weak<LongLists>, path: String) {
     loop {
         sleep(MIRROR_IDLE_TIME).await;
@@ -113,13 +126,15 @@ async fn expire(lists: Weak<LongLists>, path: String) {
 }
 
 impl ChildMirror {
+    /// Starts the watch, and lists the children. Returns `None` if the node is missing, or the attempt lost a race.
     async fn load(
         client: &Client,
         path: &str,
         closed: ClosedFlag,
         parse: ChildParser<'_>,
     ) -> DriverResult<Option<Self>> {
-        // The events can be counted only if no child changed while the watch began.
+        // Counting events needs the exact `cversion` at which the watch began. So read the `Stat` before and after
+        // setting the watch, and give up if a child has changed in between.
         let before = client.check_stat(path);
         let watcher = client.watch(path, AddWatchMode::PersistentRecursive);
         let after = client.check_stat(path);
@@ -137,11 +152,14 @@ impl ChildMirror {
             watcher,
             closed,
         };
-        // The listing already has these changes, so they only use up their events.
+        // The listing already includes the changes since the watch began. Applying their events only consumes them.
         Ok(mirror.advance(path, &listed, parse))
     }
 
-    /// Applies the events up to `stat`. Returns `None` if one is missing.
+    /// Applies the watch's events until the mirror matches `stat`.
+    ///
+    /// Returns `None` if the mirror is unusable: its connection has closed, the parent was created anew, or an event is
+    /// missing.
     fn advance(mut self, path: &str, stat: &Stat, parse: ChildParser<'_>) -> Option<Self> {
         if self.closed.initialized() || stat.czxid != self.stat.czxid {
             return None;
@@ -149,7 +167,9 @@ impl ChildMirror {
             return Some(self);
         }
         let mut changes = stat.cversion.wrapping_sub(self.stat.cversion);
-        // The parent counts each child twice once it is deleted, and numbers the next child by those it has had.
+        // The sequence number of the next child, which is the number of children ever created. `cversion` counts
+        // creations plus deletions, and `num_children` is creations minus deletions, so their sum is twice the
+        // creations.
         let mut next_number = i64::from(self.stat.cversion.wrapping_add(self.stat.num_children).cast_unsigned() / 2);
         while changes > 0 {
             let event = self.watcher.changed().now_or_never()?;
@@ -158,7 +178,8 @@ impl ChildMirror {
                 (EventType::Session, _) => return None,
                 (EventType::NodeCreated, Some(child)) => {
                     let entry = parse(child);
-                    // The server withholds the events of nodes that this user may not read.
+                    // A gap in the numbers means a missed event. The server withholds the events of nodes that this
+                    // user may not read.
                     if entry.as_ref().is_some_and(|entry| entry.position > next_number) {
                         return None;
                     }

@@ -1,7 +1,14 @@
-//! ZooKeeper as a store of the session engine, with the nodes of Curator's recipes.
+//! Sessions, entries and watches on ZooKeeper 3.6 and later, for the session engine.
 //!
-//! The driver, `zookeeper-client`, speaks the protocol. This module chooses the member, times the requests and decides
-//! what they prove. It needs ZooKeeper 3.6 or later.
+//! Each name is a node, and each entry is an ephemeral sequential child of it. The nodes follow the recipes of Curator,
+//! the usual Java client, so that both libraries respect each other's locks.
+//!
+//! The *driver*, the crate `zookeeper-client`, speaks the protocol. The code here chooses the *member* (the server),
+//! applies timeouts, and decides which replies prove that a session is alive.
+//!
+//! - `session.rs` implements the engine's traits, using `read.rs`, `write.rs` and `watch.rs`.
+//! - `node.rs` describes the names of the nodes.
+//! - `members.rs` finds a member, `connection.rs` runs requests on it, and `liveness.rs` has the rule for the proof.
 
 mod connection;
 mod containers;
@@ -33,7 +40,7 @@ impl Ensemble for ZooKeeperEnsemble {
         Box::pin(async move { Ok(ZooKeeperSession::open(self, timeout).await? as _) })
     }
 
-    /// A node belongs to its session for good.
+    /// ZooKeeper cannot move a node to another session, so a caller must wait in the session of its lease.
     fn max_waiting_timeout(&self) -> Option<Duration> {
         None
     }
@@ -48,7 +55,8 @@ impl Ensemble for ZooKeeperEnsemble {
 }
 
 impl ZooKeeperEnsemble {
-    /// Reads a node outside of the URL's path, in a session of its own. Returns `None` if the read fails.
+    /// Reads a node by its absolute path, in a session of its own. Returns `None` if connecting succeeds but the read
+    /// fails.
     pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
         let (connection, _) = self.connect(crate::base::lease::DEFAULT_LEASE, None).await?;
         let node = connection.run(async |client| client.get_data(path).await).await;

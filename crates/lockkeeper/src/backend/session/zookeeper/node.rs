@@ -1,7 +1,15 @@
-//! The names of the nodes below a name's own node.
+//! The names of the nodes that Lockkeeper creates below a name's own node: builds them, and parses those that are read.
 //!
-//! An entry is `_c_<owner id>~<serial>~<role>-<marker><number>`. Curator orders nodes by what follows its marker, and
-//! ignores the rest. The serial keeps paths unique, because the numbers restart when an empty parent is deleted.
+//! An entry is named `_c_<owner id>~<serial>~<role>-<marker><number>`:
+//!
+//! - The *number* is the sequence number that the server appends. It is the entry's position in the queue.
+//! - The *marker*, such as `lock-`, is the one that Curator uses for that role. Curator orders nodes by what follows
+//!   the marker and ignores the rest, so it queues correctly with Lockkeeper's entries.
+//! - The *serial* is a session's id and a counter. It keeps paths unique, because the sequence numbers restart when an
+//!   empty parent is deleted.
+//!
+//! A semaphore's entries lie one level deeper, in two *folders*: one for the permits, and one for the waiting
+//! applicants.
 
 use crate::backend::session::path::{escape, unescape};
 use crate::backend::session::snapshot::{Entry, Role};
@@ -17,16 +25,20 @@ pub(super) const PERMITS: &str = "leases";
 /// The node of the record.
 pub(super) const RECORD: &str = "lockkeeper_record";
 
-/// Starts the name of the record's sibling, which is new for each write. A transaction compares the record by it,
-/// because it cannot compare a zxid, and a node's version restarts when the node is created again.
+/// The start of the name of the *stamp*, a sibling of the record that gets a new name with each write.
+///
+/// A compare-and-set of the record checks that the stamp still exists. It cannot use the record's own version, which
+/// restarts when the node is created again. And a transaction cannot compare a zxid, ZooKeeper's global transaction id.
 pub(super) const STAMP: &str = "lockkeeper_stamp-";
 
-/// A parent's counter stops here. Later nodes repeat this number or get a negative one.
+/// The highest sequence number. Once a parent's counter has reached it, new nodes get this number again or a negative
+/// one. Such entries are ordered by their creation instead (see `NodeTree::complete`).
 pub(super) const LAST_NUMBER: i64 = i32::MAX as i64;
 
 const LOCK_MARKER: &str = "lock-";
 
-/// The markers of Curator and kazoo, which precede the number.
+/// The markers that Curator and the Python client kazoo put before the number. Lockkeeper writes the first one of each
+/// role.
 const FOREIGN_MARKERS: [(&str, Role); 7] = [
     (LOCK_MARKER, Role::Mutex),
     ("latch-", Role::Candidate),
@@ -37,7 +49,7 @@ const FOREIGN_MARKERS: [(&str, Role); 7] = [
     ("__rlock__", Role::Reader),
 ];
 
-/// The child of the name's node that has the entries of this role, if they are not its own children.
+/// The folder for the entries of this role. `None` if they are direct children of the name's node.
 pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
     match role {
         Role::Applicant(_) => Some(APPLICANTS),
@@ -47,6 +59,8 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
 }
 
 /// The name of a new node. The server appends the number, unless the entry has a position.
+///
+/// `uses_selector` gives a candidate the marker of Curator's `LeaderSelector`, instead of that of its `LeaderLatch`.
 pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
@@ -66,6 +80,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
     let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
     let digits = &child[stem.len()..];
     let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 9)?;
+    // A minus sign between the marker and the digits means that the parent's counter has overflowed.
     let ((head, marked), position) = match strip_marker(stem) {
         Some(found) => (found, number),
         None => (strip_marker(stem.strip_suffix('-')?)?, LAST_NUMBER),
@@ -108,6 +123,7 @@ fn strip_marker(stem: &str) -> Option<(&str, Role)> {
         .find_map(|(marker, role)| Some((stem.strip_suffix(marker)?, *role)))
 }
 
+/// Parses the owner id and the role from the part before the marker. Returns `None` for a node of another library.
 fn parse_own(head: &str) -> Option<(Owner, Role)> {
     let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
     let (word, owner) = (parts.next()?, parts.nth(1)?);

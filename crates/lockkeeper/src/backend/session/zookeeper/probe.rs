@@ -1,12 +1,16 @@
-//! Opens and closes a session of the shortest timeout, before the real session is sent to a member.
+//! Tests a ZooKeeper member before the real session is sent to it. `members.rs` runs this *probe* on each candidate.
 //!
-//! The probe has three purposes:
-//! - It bounds the tick, which ZooKeeper does not report: by default the shortest timeout is two ticks.
-//! - It shows that the member has a leader. A frozen member must never be asked to resume a session. On waking it would
-//!   take the session back, and could then apply a write that the client has already ruled out.
-//! - It says why a member is unusable.
+//! The probe opens a session with the shortest possible timeout, and closes it again. That serves three purposes:
 //!
-//! The driver can do none of this. It hides connection errors, and takes its time limits from the session timeout.
+//! - It estimates the *tick*, the servers' `tickTime`, which ZooKeeper does not report. By default the shortest session
+//!   timeout is two ticks.
+//! - It shows that the member is running and has a leader. A frozen member must never be asked to resume a session.
+//!   When it wakes up, it would take the session back from the member that has it by then. It could then apply a write
+//!   that the client has already ruled out.
+//! - It finds out why a member is unusable, for the error message.
+//!
+//! The probe writes its two messages by hand. The driver would hide connection errors, and would derive its own
+//! timeouts from the tiny session timeout.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -34,7 +38,7 @@ const CLOSE_SESSION: [i32; 3] = [8, 1, -11];
 
 /// Returns the shortest session timeout that the member grants.
 ///
-/// Returns `None` if the member was so busy that this session expired before it was confirmed.
+/// Returns `None` if the member was so overloaded that the probe's session expired before it was confirmed.
 pub(super) async fn shortest_timeout(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<Option<Duration>> {
@@ -67,7 +71,8 @@ pub(super) async fn shortest_timeout(
 
     stream.write_all(&CLOSE_SESSION.map(i32::to_be_bytes).concat()).await?;
     stream.flush().await?;
-    // The server would log a warning if the client closed first. That is not worth a slow round trip.
+    // Wait for the server's reply, because it logs a warning if the client disconnects first. But do not wait long for
+    // that.
     drop(timeout(NO_REPLY_AFTER, stream.read(&mut reply)).await);
     Ok(Some(Duration::from_millis(granted_ms.into())))
 }

@@ -1,4 +1,14 @@
-//! Reads the nodes of a name into a snapshot.
+//! Reads the nodes of a name from ZooKeeper, and builds a snapshot from them.
+//!
+//! For a lock, one listing of the name's children is enough, because each child's name has its owner id, role and
+//! position (`node.rs`). Other objects have *folders*: the parents of a semaphore's permits and applicants, and the
+//! record. Those are read together with the name's node, in one atomic request. A long list of children comes from a
+//! local copy (`mirror.rs`).
+//!
+//! A member serves reads from its own state, which may lag. A read that must be fresh is preceded by an `empty_write`.
+//!
+//! A *zxid* is the id of a ZooKeeper transaction. A node's `czxid`, `mzxid` and `pzxid` are those of its creation, of
+//! its last write, and of the last change of its children. They serve as tokens, record versions and revisions.
 
 use std::time::Duration;
 
@@ -20,7 +30,7 @@ use crate::base::owner::Owner;
 /// The children of a name's node whose contents belong to its snapshot.
 const FOLDERS: [&str; 3] = [PERMITS, APPLICANTS, RECORD];
 
-/// A node that exists only within the transaction that reads the leader's clock. No name is stored like this.
+/// The name of a node that `leader_time` creates and deletes in one transaction. No escaped lock name can equal it.
 const CLOCK: &str = "%clock";
 
 pub(super) struct NodeContents {
@@ -29,7 +39,9 @@ pub(super) struct NodeContents {
     pub(super) children: Vec<String>,
 }
 
-/// Reads several nodes at the same instant, with the children of those that it `lists`.
+/// Reads several nodes at the same instant. It also lists the children of those for which `lists` returns true.
+///
+/// A missing node yields `None`.
 pub(super) async fn read_nodes(
     client: &Client,
     paths: &[String],
@@ -59,7 +71,8 @@ pub(super) async fn read_nodes(
 /// The revision of the snapshot that a listing of this name's node would return.
 pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
     let found = read_nodes(client, &with_folders(path), |_| false).await?;
-    // The record is created anew by each write, and has no children.
+    // `pzxid` also works for the record. It has no children, so its `pzxid` is its creation, and each write creates it
+    // anew.
     let revisions = found.iter().flatten().map(|node| node.stat.pzxid.cast_unsigned());
     Ok(revisions.max().unwrap_or(0))
 }
@@ -88,7 +101,9 @@ impl NodeTree {
         folders_of(path).iter().any(|folder| self.is_known(folder))
     }
 
-    /// Reads the record and the names of the entries, as far as the member knows them. The entries are not ordered.
+    /// Reads a name's record and entries, in the state that this member has. `complete` must then order the entries.
+    ///
+    /// It tries the cheapest way first: the mirror, then a plain listing, and last the read of all folders.
     pub(super) async fn list(
         &self,
         client: &Client,
@@ -126,7 +141,8 @@ impl NodeTree {
             };
             match self.mirrored(client, (folder, &found.stat), None).await? {
                 Some((entries, now)) if now.pzxid == found.stat.pzxid => snapshot.entries.extend(entries),
-                // The permits must be those of the same instant as the record.
+                // The mirror is unusable, or newer than the other nodes. The permits must be from the same instant as
+                // the record, so read everything again without mirrors.
                 _ => {
                     snapshot.entries.clear();
                     nodes = read_nodes(client, &paths, |_| true).await?;
@@ -150,7 +166,8 @@ impl NodeTree {
         Ok(snapshot)
     }
 
-    /// The entries below a parent with many children, and the parent at that time, which is no earlier than `stat`.
+    /// Reads the entries below a parent from its mirror. Returns them with the parent's `Stat` at that time, which is
+    /// no older than `stat`. Returns `None` if the caller must list the children instead.
     async fn mirrored(
         &self,
         client: &Client,
@@ -163,7 +180,8 @@ impl NodeTree {
                 return None;
             }
             let all = mirror.children.values().flatten();
-            // Past the last number, the order is not known yet.
+            // An excerpt needs the order of the entries. If the parent's counter has overflowed, their names do not
+            // show it.
             let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
                 Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
                 None => all.cloned().collect(),
@@ -180,7 +198,11 @@ impl NodeTree {
         snapshot.entries.extend(entries);
     }
 
-    /// Orders the entries. It first reads the nodes whose names do not say enough, and those that are `wanted`.
+    /// Completes a snapshot from `list`, and sorts its entries.
+    ///
+    /// It first reads the nodes whose names do not say enough: marks, for their expiry, and entries with an overflowed
+    /// number, for their order. It also reads those for which `is_wanted` returns true, for their token, session and
+    /// text.
     pub(super) async fn complete(
         &self,
         client: &Client,
@@ -198,17 +220,20 @@ impl NodeTree {
         }
         let clock = OnceCell::new();
         for (found, entry) in join_all(reads).await {
-            // An entry that is gone by now stays in the snapshot, because another may have taken its position.
+            // An entry that has gone since the listing stays in the snapshot. An upgrade or downgrade may have replaced
+            // it at the same position, and without either entry the lock would look free.
             let Some((data, stat)) = if_present(found)? else {
                 entry.time_left = (entry.role == Role::Mark).then_some(Duration::ZERO);
                 continue;
             };
             let text = String::from_utf8_lossy(&data);
             if entry.role == Role::Mark {
+                // A mark's data is its TTL in milliseconds, which counts from the node's creation.
                 let end = since_epoch(stat.ctime.saturating_add(text.parse().unwrap_or(0)).saturating_add(1));
                 entry.time_left = Some(match clock.get_or_try_init(|| self.leader_time(client)).await? {
                     Some(now) => end.saturating_sub(*now),
-                    // This estimate never expires the mark.
+                    // Without the leader's clock, estimate with the local one. That clock may be wrong, so it must
+                    // never expire the mark.
                     None => end.saturating_sub(unix_time()).max(Duration::from_secs(1)),
                 });
             }
@@ -223,9 +248,13 @@ impl NodeTree {
         Ok(())
     }
 
-    /// The Unix time by the leader's clock. Returns `None` if the client may not create the node that shows it.
+    /// Reads the leader's clock, as the time since the Unix epoch.
+    ///
+    /// ZooKeeper has no request for that. So one transaction creates, writes and deletes a node, and the reply has the
+    /// time of that write. Returns `None` if the client may not create the node.
     async fn leader_time(&self, client: &Client) -> DriverResult<Option<Duration>> {
-        // A write below the name would wake its watchers, which would then read the clock too.
+        // The node lies directly below the root. Below a name, it would wake that name's watchers, which would then
+        // read the clock too.
         let (path, mut writer) = (format!("{}/{CLOCK}", self.root), client.new_multi_writer());
         writer.add_create(&path, &[], &self.options(CreateMode::Persistent))?;
         writer.add_set_data(&path, &[], None)?;
@@ -239,6 +268,7 @@ impl NodeTree {
         }
     }
 
+    /// Reads a name with the token, the session and the text of every entry.
     pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
         self.count_round_trip();
         let caught_up = empty_write(client);

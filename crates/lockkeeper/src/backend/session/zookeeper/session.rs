@@ -1,4 +1,8 @@
-//! A session, which moves to another member when its connection fails.
+//! A session on ZooKeeper: implements the traits `Session` and `NameAccess`.
+//!
+//! A session has one connection at a time. When that fails, the next call resumes the session on a new connection,
+//! usually to another member. The requests themselves are built by the session's `NodeTree`, in `read.rs` and
+//! `write.rs`.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -28,10 +32,11 @@ pub(super) struct ZooKeeperSession {
     ensemble: Arc<ZooKeeperEnsemble>,
     identity: SessionIdentity,
     tree: NodeTree,
+    /// The latest connection, which may have closed.
     latest: Mutex<Arc<ZooKeeperConnection>>,
     /// Why and when reconnecting last failed. It is locked during an attempt.
     last_failure: tokio::sync::Mutex<Option<(StepError, Instant)>>,
-    /// Keeps the session from closing in the middle of that work.
+    /// Locked while empty containers are being deleted, so that the session does not close in the middle of that.
     deleting_containers: tokio::sync::Mutex<()>,
 }
 
@@ -61,15 +66,18 @@ impl ZooKeeperSession {
         Ok(session)
     }
 
-    /// Deletes the containers that have been empty for `idle`. After a failure it leaves them to the servers.
+    /// Deletes the parent nodes that have been empty for `idle` (see `containers.rs`). After a failure, they are left
+    /// for the servers to delete.
     async fn delete_containers(&self, idle: Duration) {
         let _deleting = self.deleting_containers.lock().await;
-        // Reconnecting would keep an abandoned session alive.
+        // Use the latest connection even if it has closed. Reconnecting would keep a session alive that the engine has
+        // given up.
         let latest = Arc::clone(&lock(&self.latest));
-        // The folders of a semaphore go first, and then its own node.
+        // Two passes, because a semaphore's own node becomes empty only after its folders are deleted.
         for _ in 0..2 {
             for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
-                // Behind the callers, this could not keep up with them.
+                // Skip the limit on calls in flight. If the deletions queued behind the callers, they could not keep up
+                // with them.
                 let delete = async |client: Arc<Client>| self.tree.delete_containers(&client, paths).await;
                 drop(latest.run_at_once(delete).await);
             }
@@ -170,7 +178,8 @@ impl Session for ZooKeeperSession {
         })
     }
 
-    /// A request of an older connection is either ordered before this write, or refused because the session has moved.
+    /// One write is enough. An unanswered request is either ordered before this write, or it came through an older
+    /// connection, and the leader refuses it because the session has moved.
     fn settle(&self) -> SessionFuture<'_, ()> {
         self.tree.count_round_trip();
         self.run(async |client| empty_write(&client).await).boxed()
@@ -214,7 +223,8 @@ impl Session for ZooKeeperSession {
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        // A watch never reconnects. Its owner may stop polling it, and all other calls would wait for that attempt.
+        // A watch never reconnects. Its owner may stop polling the future in the middle of the attempt, and all other
+        // calls would then wait for that attempt forever.
         let latest = Arc::clone(&lock(&self.latest));
         let (name, revision) = (seen.name.clone(), seen.revision);
         Box::pin(async move {
@@ -238,7 +248,8 @@ impl Session for ZooKeeperSession {
 }
 
 impl Drop for ZooKeeperSession {
-    /// Watches refer to the connection too, and its pings would keep the session alive.
+    /// Closes the connection explicitly. Watches may still refer to it, and the driver's pings would keep the session
+    /// alive.
     fn drop(&mut self) {
         lock(&self.latest).close();
     }

@@ -1,8 +1,12 @@
-//! Keeps a session small enough for the servers to end it.
+//! Limits the total length of a session's node paths, because a session that is too large can crash the servers.
 //!
-//! The leader ends a session with one transaction that lists the paths of all its ephemeral nodes. Members cannot read
-//! more than 2 MiB of it back, and then stop for good (ZOOKEEPER-4306). So a node counts from before its request is
-//! sent, until a reply proves that it is gone. The count may thus be too high, and the server's own list corrects it.
+//! The leader ends a session with one transaction that lists the paths of all its ephemeral nodes. If that transaction
+//! exceeds 2 MiB, the members cannot read it back, and stop for good (ZOOKEEPER-4306). So the client counts those
+//! bytes, and rejects a write that would exceed its limit.
+//!
+//! The count must never be too low. A node therefore counts from before its request is sent, until a reply proves that
+//! it is gone. The count may thus be too high, for example after a lost reply. When it reaches the limit, the client
+//! makes a *recount*: it asks the server for the session's nodes.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,13 +17,15 @@ use zookeeper_client::{Client, Error as DriverError};
 use super::error::{DriverResult, SESSION_FULL};
 use crate::base::lock;
 
-/// The limit of all paths of a session. It is below the default of `jute.maxbuffer`, without the servers' allowance.
+/// The limit for all paths of a session together. It is below the default of `jute.maxbuffer`, the servers' size limit
+/// for a message, even without the extra room that they add to it.
 const MAX_SESSION_BYTES: usize = 1_000_000;
 
-/// A full session is counted again after this time, or after it has added this many bytes.
+/// A full session gets a new recount only after this time, or after it has added this many bytes since the last one.
 const RECOUNT_AFTER: (Duration, usize) = (Duration::from_secs(1), MAX_SESSION_BYTES / 8);
 
-/// The bytes that a path takes in the closing transaction, with its length and a sequence number.
+/// The bytes that a path takes in the closing transaction: a length field, the path, and any sequence number to be
+/// appended.
 pub(super) const fn path_bytes(path: &str, is_sequential: bool) -> usize {
     4 + path.len() + if is_sequential { 10 } else { 0 }
 }
@@ -27,25 +33,32 @@ pub(super) const fn path_bytes(path: &str, is_sequential: bool) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct SessionSize {
     count: Mutex<ByteCount>,
-    /// When the server was last asked. It is locked during that request.
+    /// When `add` last made a recount. It is locked during every recount.
     last_recount: tokio::sync::Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
 struct ByteCount {
-    /// Never less than the servers have, or will have after the requests that were sent.
+    /// The size of the session. It is never less than what the servers have, or will have after the requests already
+    /// sent.
     bytes: usize,
-    /// How often the server was asked, and the bytes that were added after the last such request.
+    /// How many recounts have started.
     recounts: u64,
+    /// The bytes that were added since the last recount started.
     added: usize,
 }
 
-/// The number of recounts before a request. A later recount already includes that request's result.
+/// The number of recounts that had started when a request was sent.
+///
+/// A later recount already includes that request's result. Its bytes must then not be subtracted a second time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SizeEpoch(u64);
 
 impl SessionSize {
-    /// Counts the nodes of a request, which the caller must send before its next `await`.
+    /// Counts the new nodes of a request, or fails if the session has no room for them.
+    ///
+    /// The caller must send the request before its next `await`. Otherwise a recount could overtake it, and miss those
+    /// nodes.
     pub(super) async fn add(&self, client: &Client, bytes: usize) -> DriverResult<SizeEpoch> {
         if let Some(epoch) = self.try_add(bytes) {
             return Ok(epoch);
@@ -58,7 +71,8 @@ impl SessionSize {
         self.try_add(bytes).ok_or(DriverError::BadArguments(&SESSION_FULL))
     }
 
-    /// Returns the paths of the session's nodes, and counts them. A restored backup may have brought some back.
+    /// Returns the paths of the session's nodes. This is also a recount, because a restored backup may have brought
+    /// nodes back.
     pub(super) async fn list(&self, client: &Client) -> DriverResult<Vec<String>> {
         let _one_at_a_time = self.last_recount.lock().await;
         self.recount(client).await
@@ -69,7 +83,7 @@ impl SessionSize {
         SizeEpoch(lock(&self.count).recounts)
     }
 
-    /// Takes note of nodes that a request has deleted, or has surely not created.
+    /// Subtracts nodes that a request has deleted, or has certainly not created.
     pub(super) fn subtract(&self, sent: SizeEpoch, bytes: usize) {
         let mut count = lock(&self.count);
         if sent.0 == count.recounts {
@@ -87,7 +101,10 @@ impl SessionSize {
         Some(SizeEpoch(count.recounts))
     }
 
-    /// The reply includes all earlier requests, because a connection is used only once those of older ones are settled.
+    /// Asks the server for the session's nodes, and corrects the count.
+    ///
+    /// The reply reflects all earlier requests. Those on this connection run in order, and a connection is used only
+    /// after the requests of older connections have run or can no longer run.
     async fn recount(&self, client: &Client) -> DriverResult<Vec<String>> {
         {
             let mut count = lock(&self.count);

@@ -1,4 +1,8 @@
-//! The nodes below the URL's path: where they are, who may use them, and which of them probably exist.
+//! `NodeTree`: what one session knows about the nodes below the URL's path.
+//!
+//! It maps names to paths, has the ACL for new nodes, and remembers which parent nodes probably exist. That guess saves
+//! a round trip, because a write must create a missing parent in the same transaction. `read.rs`, `write.rs` and
+//! `containers.rs` add the methods that send requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,8 +25,9 @@ use crate::base::random::{HashMap, HashSet};
 const MAX_KNOWN_PATHS: usize = 16_384;
 
 pub(super) struct NodeTree {
-    /// Empty, or a path without a trailing slash.
+    /// The URL's path, without a trailing slash. It may be empty.
     pub(super) root: String,
+    /// Whether elections are shared with Curator's `LeaderSelector` instead of its `LeaderLatch`.
     pub(super) uses_selector: bool,
     pub(super) size: SessionSize,
     pub(super) mirrors: ChildMirrors,
@@ -32,23 +37,25 @@ pub(super) struct NodeTree {
     acl: Vec<Acl>,
     /// The parents that existed when they were last read. A wrong guess costs one round trip.
     known_paths: Mutex<HashSet<String>>,
-    /// Starts each serial, so that it is unique among all sessions.
+    /// The session's id. It starts the *serial* in the name of each new node, which makes that name unique among all
+    /// sessions.
     serial_prefix: String,
     next_serial: AtomicU64,
     round_trips: Arc<AtomicU64>,
 }
 
 impl NodeTree {
-    /// Takes the ACL for new nodes from the root, because ZooKeeper does not pass it down.
+    /// Creates the tree, and reads the root's ACL. New nodes get a copy of it, because ZooKeeper does not inherit ACLs.
     ///
-    /// A root that does not exist yet will belong to the user of the password, or else be open to all.
+    /// If the root does not exist yet, new nodes belong to the logged-in user. Without a login, they are open to all.
     pub(super) async fn open(client: &Client, ensemble: &ZooKeeperEnsemble, closed: ClosedFlag) -> DriverResult<Self> {
         let config = &ensemble.config;
         let found = if_present(client.get_acl(or_slash(&config.root)).await)?;
         let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
         let own = if has_login { AuthId::authed() } else { AuthId::anyone() };
         let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
-        // The server hides password hashes from a user without the ADMIN permission.
+        // The server hides password hashes from a user without the ADMIN permission. A copy of such an ACL entry
+        // matches no user, so add an entry for this one.
         let is_hidden = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
         if acl.is_empty() || (has_login && acl.iter().any(is_hidden)) {
             acl.push(Acl::new(Permission::ALL, own));
@@ -71,7 +78,7 @@ impl NodeTree {
         format!("{}/{}", self.root, escape(name.as_str()))
     }
 
-    /// The last part of a path, if that lies below the node of a name.
+    /// The part of a path that follows the node of a name, such as `leases`. `None` for the name's own node.
     pub(super) fn folder_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         path.strip_prefix(&self.root)?.split('/').nth(2)
     }
@@ -94,7 +101,7 @@ impl NodeTree {
         serial_of(&entry.key).is_some_and(|serial| serial.starts_with(&self.serial_prefix))
     }
 
-    /// Counts requests that are sent without waiting for each other.
+    /// Counts one round trip. Requests that are sent together, without waiting for each other, count as one.
     pub(super) fn count_round_trip(&self) {
         self.round_trips.fetch_add(1, Ordering::Relaxed);
     }
@@ -116,6 +123,7 @@ impl NodeTree {
     }
 }
 
+/// Turns the empty root path into `/`, as ZooKeeper spells it.
 pub(super) const fn or_slash(path: &str) -> &str {
     if path.is_empty() { "/" } else { path }
 }

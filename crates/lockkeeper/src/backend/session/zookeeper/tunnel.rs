@@ -1,11 +1,13 @@
-//! Carries the driver's plain connection over a stream that Lockkeeper has encrypted.
+//! Gives the ZooKeeper driver TLS, through a tunnel on a loopback port of this process.
 //!
-//! The driver accepts no stream, only a host and a port. Its own TLS cannot verify a name at a chosen address, and it
-//! installs a cryptography provider for the whole process. So the driver connects to a loopback port of this process.
+//! The driver's own TLS does not suit Lockkeeper: it cannot verify a host name at a chosen address, and it installs a
+//! cryptography provider for the whole process. The driver also accepts no ready-made stream, only a host and a port.
+//! So it connects in plain text to the tunnel, which forwards its bytes over a TLS stream that Lockkeeper has opened.
 //!
 //! Any local process could connect to that port too, and would then act with the client's certificate. So the driver
-//! identifies itself: it asks for a random session timeout, which the tunnel replaces with the real one. The tunnel
-//! allows one guess, and forwards nothing before it.
+//! must identify itself with a secret. It sends that secret as the session timeout in its first message, and the tunnel
+//! replaces it with the real timeout. The tunnel accepts only one connection, and forwards nothing until it has seen
+//! the secret.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -32,7 +34,8 @@ impl Tunnel {
         let random = u32::from_ne_bytes(crate::base::random::bytes());
         Ok(Self {
             listener: TcpListener::bind(&loopback[..]).await?,
-            // It fits into a signed number, and is too long to time out.
+            // The secret must work as a timeout: a positive 32-bit number that is too large for the driver to ever
+            // reach.
             secret: (random >> 2) | (1 << 30),
         })
     }
@@ -47,7 +50,7 @@ impl Tunnel {
         Duration::from_millis(self.secret.into())
     }
 
-    /// Forwards the first connection to `server` until either side closes, if it is the driver's.
+    /// Accepts one connection, checks its secret, and forwards it to `server` until either side closes.
     pub(super) async fn forward(&self, mut server: ServerStream, session_timeout: Duration) -> io::Result<()> {
         let (mut driver, _) = self.listener.accept().await?;
         driver.set_nodelay(true)?;

@@ -1,4 +1,7 @@
-//! Watches entries and names. All watches end with their connection.
+//! Implements watches on ZooKeeper. All watches fail when their connection closes.
+//!
+//! A watch of particular entries sets a one-time ZooKeeper watch on each of their nodes. A watch of a whole name sets a
+//! recursive watch on the name's node.
 
 use std::sync::Arc;
 
@@ -22,7 +25,8 @@ use crate::engine::StepError;
 impl ZooKeeperConnection {
     /// Waits for any change below a name, after the revision `seen`.
     pub(super) async fn watch_name(&self, tree: &NodeTree, name: &Name, seen: u64) -> Result<WatchEvent, StepError> {
-        // The caller may stop polling this future, which must then not keep others waiting.
+        // The caller may stop polling this future. So it must not take one of the limited slots for calls in flight,
+        // which other calls would then wait for.
         let watching = self.run_at_once(async |client| {
             tree.count_round_trip();
             let path = tree.path_of(name);
@@ -31,13 +35,14 @@ impl ZooKeeperConnection {
             Ok((watcher.await?, revision))
         });
         let (mut watcher, revision) = watching.await?;
+        // If the name has changed before the watch was set, no event will report that, so return at once.
         if revision == seen {
             self.event(watcher.changed()).await?;
         }
         Ok(WatchEvent::Changed)
     }
 
-    /// Waits for a change of one of the entries, of which there is at least one.
+    /// Waits for a change of one of the entries. `entries` must not be empty.
     pub(super) async fn watch_entries(
         self: &Arc<Self>,
         tree: &NodeTree,
@@ -63,7 +68,8 @@ impl ZooKeeperConnection {
                 return Err(error.clone());
             }
         }
-        // Events arrive in the order of their transactions, and the keeper's thread runs their tasks in that order.
+        // If another entry had been removed earlier, its state would show that by now. Events arrive in the order of
+        // their transactions, and the keeper's thread runs the watches' tasks in that order.
         let others_exist = states[1..].iter().all(|state| *state == NodeWatch::Present);
         Ok(match states[0] {
             NodeWatch::Ended(Ok(EventType::NodeDeleted)) if others_exist => WatchEvent::FirstRemoved {
@@ -74,6 +80,7 @@ impl ZooKeeperConnection {
         })
     }
 
+    /// Returns the state of the shared watch on a node, and starts that watch if necessary.
     fn watch_node(self: &Arc<Self>, path: &str) -> watch::Receiver<NodeWatch> {
         let start = |path: &String| {
             let (this, path) = (Arc::clone(self), path.clone());
@@ -90,7 +97,8 @@ impl ZooKeeperConnection {
     }
 
     async fn next_event(&self, path: &str, state: &watch::Sender<NodeWatch>) -> Result<EventType, StepError> {
-        // Unlike `exists`, this leaves no watch on a node that is gone.
+        // Set the watch by reading the data. With `exists`, the server would keep a watch even on a node that is
+        // already gone.
         let found = self.run(async |client| if_present(client.get_and_watch_data(path).await));
         let Some((.., watcher)) = found.await? else {
             return Ok(EventType::NodeDeleted);

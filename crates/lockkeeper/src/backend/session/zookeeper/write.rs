@@ -1,7 +1,11 @@
-//! Writes entries and records.
+//! Commits the engine's changes on ZooKeeper, as one `multi` transaction followed by a listing of each name.
 //!
-//! Parents are containers, which are deleted some time after their last child. The servers would keep a container that
-//! never had a child, so each is created in the same transaction as its first child.
+//! ZooKeeper runs a session's requests in order. So the listing is sent right behind the transaction, and both usually
+//! take one round trip together.
+//!
+//! The parent of an entry is a *container*, a node that is deleted some time after its last child. The servers would
+//! keep a container that never had a child, so each is created in the same transaction as its first child. The session
+//! guesses whether a parent exists (`tree.rs`). After a wrong guess the transaction fails, and is sent again.
 
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use zookeeper_client::{
@@ -20,13 +24,14 @@ use crate::backend::session::store::{Committed, NameChange};
 use crate::base::random::HashMap;
 use crate::error::Effect;
 
-/// How often a transaction is sent while its parents appear or disappear.
+/// How often a transaction is sent at most, while other clients keep creating or deleting its parents.
 const MAX_ATTEMPTS: usize = 16;
 
-/// The default of `jute.maxbuffer`, rounded down. The server drops the connection after a longer request.
+/// The size limit of a request: the default of `jute.maxbuffer`, rounded down. A longer request makes the server
+/// disconnect.
 const MAX_REQUEST_BYTES: usize = 1_000_000;
 
-/// An allowance for the header and the ACL of one operation.
+/// The estimated size of one operation's header and ACL.
 const OPERATION_BYTES: usize = 100;
 
 /// One operation of a transaction.
@@ -46,7 +51,10 @@ const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTA
 type NodeWrites<'a> = Vec<(String, NodeWrite<'a>)>;
 
 impl NodeTree {
-    /// Makes the changes and reads their names. `effect` says at any time whether something may have been written.
+    /// Makes the changes and reads their names.
+    ///
+    /// `effect` is kept up to date with whether something may have been written. So the caller knows that even if it
+    /// drops this future after a timeout.
     pub(super) async fn commit(
         &self,
         client: &Client,
@@ -90,7 +98,9 @@ impl NodeTree {
             };
             *effect = Effect::None;
             self.size.subtract(epoch, bytes);
-            // The listing has corrected the guesses about the parents.
+            // The listing has corrected the guesses about the parents, so a transaction that failed on one is simply
+            // sent again. If an entry or the record was not as expected, a condition has failed, and the commit ends as
+            // not applied.
             let (path, write) = writes.get(index).ok_or(DriverError::MarshallingError)?;
             let snapshots = listed?;
             match (write, error) {
@@ -124,7 +134,9 @@ impl NodeTree {
         try_join_all(changes.iter().map(list)).await
     }
 
-    /// Completes the snapshots with the tokens of the new entries. A refused transaction has no `results`.
+    /// Builds the result of a commit, and adds the tokens of the new entries to the snapshots.
+    ///
+    /// `results` is empty if no transaction was applied.
     async fn committed(
         &self,
         client: &Client,
@@ -139,7 +151,8 @@ impl NodeTree {
         }
         let lacks_token = |path: &str| tokens.get(path) == Some(&None);
         for snapshot in &mut snapshots {
-            // The writer of a mark needs no snapshot, and the age of a mark costs two more round trips.
+            // After a write, leave out the marks. The writer of a mark ignores the snapshot, and finding out when a
+            // mark expires would cost two more round trips.
             snapshot
                 .entries
                 .retain(|entry| entry.role != Role::Mark || results.is_empty());
@@ -157,7 +170,10 @@ impl NodeTree {
         })
     }
 
-    /// Adds the operations that compare and write the record. Returns false if it is known to differ.
+    /// Adds the operations that compare and write the record. Returns false if its version is already known to differ.
+    ///
+    /// The comparison deletes or checks the record's stamp (see `STAMP`), which fails if another client has written
+    /// since.
     async fn plan_record<'a>(
         &self,
         client: &Client,
@@ -190,7 +206,8 @@ impl NodeTree {
         } else {
             self.plan_parent(&parent, writes);
             if text.is_none() {
-                // No operation checks that a node is missing.
+                // ZooKeeper has no operation to check that a node is missing. Creating and deleting it fails if it
+                // exists.
                 writes.push((path.clone(), NodeWrite::Create(CreateMode::Persistent, "")));
                 writes.push((path.clone(), NodeWrite::Delete));
             }
@@ -210,6 +227,7 @@ impl NodeTree {
         Ok(true)
     }
 
+    /// Adds the operations that create and delete the entries of a change.
     fn plan_entries<'a>(&self, change: &'a NameChange, writes: &mut NodeWrites<'a>) {
         for entry in &change.add {
             let mut parent = self.path_of(&change.name);
@@ -230,6 +248,7 @@ impl NodeTree {
         writes.extend(change.remove.iter().map(|entry| (entry.key.clone(), NodeWrite::Delete)));
     }
 
+    /// Adds the creation of a parent, unless it probably exists or the transaction already creates it.
     fn plan_parent(&self, path: &str, writes: &mut NodeWrites<'_>) {
         if !self.is_known(path) && writes.iter().all(|(planned, _)| planned != path) {
             writes.push((path.to_owned(), NEW_PARENT));
@@ -276,7 +295,7 @@ impl NodeTree {
         Ok(existed)
     }
 
-    /// What an entry takes of the [size](super::size) of this session.
+    /// How many bytes an entry contributes to the [size](super::size) of this session.
     fn counted_bytes(&self, entry: &Entry) -> usize {
         let is_counted = self.has_added(entry) && entry.role != Role::Mark;
         if is_counted { path_bytes(&entry.key, false) } else { 0 }
@@ -293,7 +312,7 @@ fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
     writes.iter().map(bytes).sum()
 }
 
-/// The token of a new node. Older servers do not report it in the reply to a transaction.
+/// The tokens of a new node. `None` on older servers, whose reply to a transaction lacks the node's `Stat`.
 fn token_of(stat: &Stat) -> Option<TokenBlock> {
     (!stat.is_invalid()).then_some(TokenBlock::of_transaction(stat.czxid.cast_unsigned()))
 }

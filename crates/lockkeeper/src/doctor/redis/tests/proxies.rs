@@ -97,7 +97,7 @@ async fn several_servers_behind_one_address_are_found() {
     );
 }
 
-/// The diagnosis fails with the right error, within its time limit.
+/// The diagnosis fails with the right error, within its timeout.
 #[test(long)]
 async fn a_server_that_falls_silent_is_unreachable() {
     let server = RedisServer::start();

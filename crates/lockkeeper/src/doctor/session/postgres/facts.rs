@@ -1,4 +1,6 @@
-//! What the catalog of one server says.
+//! The facts about one PostgreSQL server, from which the doctor's checks derive their findings.
+//!
+//! The query in `facts.sql` reads them from the system catalog, and returns them as one JSON object.
 
 use serde::Deserialize;
 
@@ -6,42 +8,60 @@ use crate::backend::session::postgres::PostgresServers;
 use crate::backend::session::postgres::error::malformed_reply;
 use crate::engine::StepError;
 
+/// The result of `facts.sql`. The fields have the names of its JSON keys.
 #[derive(Deserialize)]
 pub(super) struct PostgresFacts {
     pub(super) version: String,
     pub(super) is_standby: bool,
+    /// Whether `default_transaction_read_only` is on.
     pub(super) is_read_only: bool,
+    /// Whether `fsync` is on.
     pub(super) syncs: bool,
+    /// Whether `autovacuum` is on.
     pub(super) vacuums: bool,
+    /// Whether `synchronous_standby_names` is set, so that commits wait for a standby.
     pub(super) is_synchronous: bool,
     /// Whether a synchronous standby is connected, as far as this role can see.
     pub(super) is_confirmed: bool,
+    /// The number of physical standbys that are connected, or of their replication slots if that is higher.
     pub(super) standbys: usize,
-    /// What keeps the snapshot, and its age in transactions.
+    /// The oldest snapshot, which keeps vacuum from removing dead rows: a description of its owner, and its age in
+    /// transactions.
     pub(super) oldest_snapshot: Option<(String, u64)>,
-    /// Each limit's name, how many connections it allows, and how many other clients use.
+    /// For each limit on connections: its name, how many connections it allows, and how many other clients use.
     pub(super) connection_limits: Vec<(String, i64, i64)>,
     /// The settings that log every statement.
     pub(super) logging: Vec<String>,
+    /// The name of the schema that the URL selects.
     pub(super) schema: String,
-    /// The schema's version and that of its oldest client, if it is installed.
+    /// The schema's version, and the oldest client version that it still serves. `None` if the schema is not installed.
     pub(super) schema_versions: Option<(u32, u32)>,
     /// Up to ten other schemas in which Lockkeeper is installed.
     pub(super) other_schemas: Vec<String>,
-    /// Who else can change the schema's code, if it is every role, or if this login has rights beyond its grants.
+    /// Describes another role that can change the schema's code, which then runs with this login's rights.
+    ///
+    /// It is set only if that is a risk: every role can change the code, or this login has special rights such as
+    /// `CREATEROLE`.
     pub(super) risk: Option<String>,
     /// The lock tables that have row security.
     pub(super) row_security: Vec<String>,
-    /// Whether a subscriber is not connected. One that lacks a table connects only to fail again.
+    /// Whether a subscriber of logical replication is disconnected.
+    ///
+    /// That can mean that it lacks one of Lockkeeper's tables, because such a subscriber fails again each time it
+    /// connects.
     pub(super) has_absent_subscriber: bool,
     /// The publications that include a lock table, or would once it exists.
     pub(super) publications: Vec<String>,
+    /// The privileges that this role needs for locking, but lacks.
     pub(super) missing_rights: Vec<String>,
+    /// Whether this role may call the function `fence`. `None` if that function is not installed.
     pub(super) may_fence: Option<bool>,
-    /// A table that this role may write, and that is not Lockkeeper's.
+    /// A table that this role may write, and that is not Lockkeeper's. It suggests that the application uses the same
+    /// role.
     pub(super) application_table: Option<String>,
 }
 
+/// Reads the facts of one host, which may be a standby.
 pub(super) async fn survey(servers: &PostgresServers, host: &(String, u16)) -> Result<PostgresFacts, StepError> {
     serde_json::from_str(&servers.query(host, include_str!("facts.sql")).await?).map_err(malformed_reply)
 }

@@ -1,5 +1,6 @@
--- What the doctor knows about one server, as JSON. $1 is the name of Lockkeeper's schema.
--- It reads only the catalog, so it runs no code that another role may have written.
+-- Returns the doctor's facts about one server as a JSON object. `PostgresFacts` in facts.rs describes the keys. $1 is
+-- the name of Lockkeeper's schema. The query reads only the catalog, so it runs no code that another role may have
+-- written.
 WITH ours AS (
     SELECT oid FROM pg_namespace WHERE nspname = $1
 ), lock_tables AS (

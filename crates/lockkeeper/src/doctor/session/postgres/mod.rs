@@ -1,6 +1,10 @@
-//! Diagnoses PostgreSQL: what a failover does, and what slows or blocks the keeper.
+//! The doctor for PostgreSQL, which finds out what a failover does to locks, and what slows or blocks a keeper.
 //!
-//! The [`facts`] come from the catalog alone. The doctor opens a session only where that installs nothing.
+//! [`facts`] queries each host in the URL, and reads only the system catalog. This file checks the replication and TLS.
+//! `schema.rs` checks Lockkeeper's schema, and `server.rs` the server's settings.
+//!
+//! The doctor must not create or migrate the schema, which opening a session would do. So it opens a session and allows
+//! the trials only if the schema is already usable.
 
 mod facts;
 mod schema;
@@ -60,7 +64,7 @@ pub(super) async fn diagnose(
     match obstacle {
         Some(error) if facts.is_standby => return Err(error),
         Some(error) => schema::report_skipped_trials(&facts, error, &mut out),
-        // The findings or the trials explain an error.
+        // If the session cannot be opened, the other findings or the trials will say why.
         None => {
             if let Ok((timeout, findings)) = session.await {
                 version += &format!(", session timeout {timeout:?}");
@@ -68,6 +72,7 @@ pub(super) async fn diagnose(
             }
         }
     }
+    // The primary may not know of a standby that is down. So each host in the URL that is not a primary counts as one.
     let standbys = facts.standbys.max(hosts.len() + 1 - primaries.max(1));
     let guarantee = check_failover(&facts, standbys, primaries, &mut out);
     schema::check(config, &facts, &mut out);
@@ -92,6 +97,7 @@ pub(super) async fn diagnose(
     Ok(([whole].into_iter().chain(others).collect(), allows_trials))
 }
 
+/// Checks whether a failover can give two holders, and returns the guarantee that applies.
 fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out: &mut Findings) -> Guarantee {
     if primaries > 1 {
         out.add(Warning, "several-primaries", "several hosts in the URL accept writes")

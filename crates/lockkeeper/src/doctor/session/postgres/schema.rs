@@ -1,4 +1,7 @@
-//! Checks Lockkeeper's schema: who may use it, who else receives its rows, and whether it is the only one.
+//! The doctor's checks of Lockkeeper's schema in PostgreSQL.
+//!
+//! They report missing or risky privileges, logical replication that includes the lock tables, and other schemas with
+//! locks in the same database.
 
 use super::facts::PostgresFacts;
 use crate::backend::session::postgres::PostgresConfig;
@@ -20,7 +23,7 @@ pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Fi
     }
 }
 
-/// Says why the doctor has opened no session.
+/// Adds the finding that says why the trials were skipped. `obstacle` is the reason why no session could be opened.
 pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, out: &mut Findings) {
     if facts.schema_versions.is_none() {
         let found = format!(
@@ -48,6 +51,7 @@ pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, 
     .remedy("See the cause above. Run the diagnosis with the role and the version that the keepers use.");
 }
 
+/// Checks that this role can lock and fence, and that no other role or policy can interfere with its calls.
 fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
     if !facts.missing_rights.is_empty() {
         let found = format!(
@@ -80,6 +84,7 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
     }
 }
 
+/// Reports the publications that include the lock tables. A subscriber that lacks those tables would stop replicating.
 fn check_publications(facts: &PostgresFacts, out: &mut Findings) {
     for name in &facts.publications {
         if facts.schema_versions.is_some() {

@@ -1,13 +1,19 @@
-//! Checks the server's settings, and what keepers share with the application: connections, log and vacuum.
+//! The doctor's checks of a PostgreSQL server's settings.
+//!
+//! Keepers usually share the server with the application. So this also checks where the two can get in each other's
+//! way: the connections, the log, vacuum and a pooler.
 
 use super::facts::PostgresFacts;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 
-/// While a snapshot is this many transactions old, a contended name is several times slower.
+/// The age, in transactions, from which a snapshot is reported.
+///
+/// Vacuum cannot remove the rows of released locks while an older snapshot exists. At this age, a contended name is
+/// several times slower.
 const OLD_SNAPSHOT: u64 = 10_000;
 
-/// Fewer free connections than this do not suffice for one busy keeper.
+/// The number of connections that one keeper uses under load. Fewer free connections than this are reported.
 const MIN_FREE_CONNECTIONS: i64 = 4;
 
 pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
@@ -48,6 +54,8 @@ pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
     }
 }
 
+/// Adds the findings for a connection that delivers no notifications, which is the sign of a pooler in transaction
+/// mode.
 pub(super) fn report_pooler(facts: &PostgresFacts, out: &mut Findings) {
     let found = "notifications do not arrive, as behind a pooler in transaction mode";
     out.add(Note, "pooler", found)

@@ -1,4 +1,16 @@
-//! The rules for attempts that were refused or failed, and for their queue entries.
+//! What the wait queue does after an attempt that was not granted.
+//!
+//! The dispatcher, or a caller after its direct attempt, reports the outcome here. There are two cases:
+//!
+//! - **The object is busy** (`found_busy`). The dispatcher pauses until a signal or a timer.
+//! - **The request failed** (`failed`). After a transient error, the dispatcher pauses for a backoff, and waiters
+//!   without a wait timeout fail if the outage lasts too long. Any other error fails the affected waiters at once.
+//!
+//! In both cases the attempt may have left an entry in the server's queue. The state then keeps the attempt, so that
+//! the next request uses the same owner id, and the waiter keeps its position. The last part of this file manages that
+//! entry, and the remote hand-offs to it.
+//!
+//! This file also supplies the facts for the error of a waiter that times out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +42,7 @@ impl QueueState {
         Ok(waiter)
     }
 
-    /// Counts a refused attempt, and fails the waiter if that was its last one.
+    /// Counts an attempt that found the object busy. Fails the waiter if its polling schedule allows no more attempts.
     pub(crate) fn count_attempt(&mut self, waiter: &Arc<LocalWaiter>) {
         let attempts = waiter.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         if let Err(error) = self.check_attempts(&waiter.request, attempts)
@@ -40,9 +52,10 @@ impl QueueState {
         }
     }
 
+    /// Fails if the request limits its number of attempts, and `attempts` has reached that limit.
     fn check_attempts(&self, request: &Request, attempts: u32) -> Result<(), Error> {
         match request.polling.and_then(|polling| polling.limit()) {
-            Some(timeout) if attempts >= timeout => Err(Error::AttemptsExhausted {
+            Some(limit) if attempts >= limit => Err(Error::AttemptsExhausted {
                 name: self.target.name.to_string(),
                 attempts,
             }),
@@ -52,8 +65,9 @@ impl QueueState {
 
     /// Records that the object was busy for `waiter`, and sets the pause before the next attempt.
     ///
-    /// `seen` is the signal count from before the request. Without it a signal may have been missed, so the next
-    /// attempt is due at once.
+    /// `seen` is the channel's signal count from before the request, and any later signal ends the pause. It is `None`
+    /// if the dispatcher had not subscribed by then. A release may then have gone unnoticed, so no pause is set, unless
+    /// the head polls on a schedule.
     pub(crate) fn found_busy(
         &mut self,
         waiter: &Arc<LocalWaiter>,
@@ -74,13 +88,15 @@ impl QueueState {
             is_unset: busy.is_unset,
         });
         let Some(head) = self.waiters.front() else { return };
-        // The waiter may have left, and the refusal may not apply to its successor.
+        // `waiter` may have left while its request was in flight. The reply need not apply to the new head, which may
+        // want fewer permits, for example. That head then gets its own attempt without a pause.
         if !Arc::ptr_eq(head, waiter) && !head.waits_like(waiter) {
             return;
         }
         if let Some(polling) = head.request.polling {
             let pause = polling.pause_after(head.attempts.load(Ordering::Relaxed));
-            // The refusal may be only a yield, after which the lock is free.
+            // If very little time is left, the busy reply may be due to a yield. The lock is free afterwards, so retry
+            // then instead of after the whole polling pause.
             let yield_left = busy.time_left.filter(|left| *left <= MAX_YIELD_US / 1_000);
             let pause = yield_left.map_or(pause, |left| pause.min(Duration::from_millis(left + 1)));
             self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
@@ -90,17 +106,17 @@ impl QueueState {
         }
     }
 
-    /// Records that an attempt was not granted, so that fewer are sent at a time.
+    /// Records that an attempt was not granted. The dispatcher of a semaphore then sends fewer attempts at a time.
     pub(crate) const fn end_grants_in_a_row(&mut self) {
         self.dispatcher.grants_in_a_row = 0;
     }
 
-    /// Since when the server has refused this process.
+    /// Since when the dispatcher has found the object busy, without a grant in between.
     pub(crate) fn busy_since(&self) -> Option<Moment> {
-        self.dispatcher.last_busy_reply.map(|refusal| refusal.since)
+        self.dispatcher.last_busy_reply.map(|busy| busy.since)
     }
 
-    /// Records that an attempt got an error or no reply.
+    /// Records that an attempt got an error or no reply. Fails the waiters that must give up, and pauses for a backoff.
     pub(crate) fn failed(
         &mut self,
         waiter: &Arc<LocalWaiter>,
@@ -112,7 +128,8 @@ impl QueueState {
         self.dispatcher.asks_since = None;
         if !failures.error.is_transient() {
             self.dispatcher.pause = None;
-            // Every waiter with the same spec would get the same error.
+            // A retry would not help. Every waiter that wants the same kind of hold would get this error too, so they
+            // all fail.
             let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
         }
@@ -127,7 +144,11 @@ impl QueueState {
         self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
     }
 
-    /// Fails the waiters whose revocation may come too late. Another attempt could take their permits a second time.
+    /// Fails the waiters of a counting semaphore whose unanswered attempt may be too old to undo.
+    ///
+    /// An attempt without a reply may have taken permits, which never expire. Its revocation returns them, but only
+    /// while the server remembers the attempt. After `RETRY_WINDOW` the client cannot rely on that. Another attempt
+    /// could then take the permits a second time, so the waiter gets an error instead.
     pub(super) fn fail_in_doubt(&mut self, now: Moment) {
         let overdue = self
             .in_doubt
@@ -139,11 +160,16 @@ impl QueueState {
         }
     }
 
-    /// The patience of the dispatcher with an attempt that starts at `now`.
+    /// The retry deadline for an attempt that the dispatcher starts at `now`.
+    ///
+    /// An attempt normally tolerates a silence of `unreachable_after`. But a waiter without a wait timeout must fail
+    /// that long after the outage *began*. If earlier attempts have already failed, its attempt therefore gets only the
+    /// rest of that time. For example, 7 seconds into an outage, it gets 3 of the default 10 seconds.
     pub(crate) fn retry_deadline(&self, request: &Request, settings: &Settings, now: Moment) -> RetryDeadline {
         let mut silence = settings.unreachable_after;
         if let Some(failures) = self.failures.as_ref().filter(|_| request.wait_timeout == WaitTimeout::Unlimited) {
-            // Stop when the server counts as unreachable, but leave it some time to reply.
+            // Use the time that is left until the server counts as unreachable. If that is almost nothing, allow a
+            // little more, so that a server that has recovered can still reply.
             silence = failures.since().plus(silence).since(now);
             if silence < NO_REPLY_AFTER {
                 silence = silence.max(settings.response_timeout / 4);
@@ -152,16 +178,21 @@ impl QueueState {
         RetryDeadline::for_silence(silence, now)
     }
 
-    /// The failed or unanswered requests on which the waiters depend.
+    /// The failed or unanswered requests that keep the waiters waiting. `None` if there are none.
+    ///
+    /// A waiter that times out uses this to choose its error: was the object busy, or the server unreachable? A request
+    /// that is still in flight is reported as a silence since its start. `Core::deadline_error` then decides whether
+    /// that silence is long enough to count as an outage.
     pub(crate) fn failed_requests(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
         let since = match self.shared_hold().map(|hold| (hold.state(now), hold)) {
-            // A waiter behind a local holder needs the server only for the renewals of that hold.
-            // They begin once its caller has picked it up.
+            // A waiter behind a local holder sends no requests. Only overdue renewals of that hold can show an outage.
+            // They prove nothing before the holder has picked up its guard, because the hold is not renewed until then.
             Some((HoldState::Doubtful, hold)) if hold.is_picked_up.load(Ordering::Acquire) => hold.grant.since,
             Some((HoldState::Held | HoldState::Doubtful, _)) => return None,
             _ if self.failures.is_some() => return self.failures.clone(),
             _ => {
-                // The direct attempt of another caller proves nothing, because that caller may not read its reply.
+                // Only a release or the dispatcher's attempt counts as unanswered. Another caller's direct attempt does
+                // not, because its reply may have arrived while that caller's future is not being polled.
                 let releasing = self.is_releasing().then_some(self.releasing_since);
                 releasing.or(self.dispatcher.asks_since)?
             }
@@ -177,14 +208,19 @@ impl QueueState {
 
     /// Whether the waiters wait for a semaphore whose number of permits is not set.
     pub(crate) fn is_unset(&self) -> bool {
-        self.dispatcher.last_busy_reply.is_some_and(|refusal| refusal.is_unset)
+        self.dispatcher.last_busy_reply.is_some_and(|busy| busy.is_unset)
     }
 
     // The entry in the server's queue.
 
-    /// Keeps an ungranted attempt for its queue entry, or revokes it if necessary. Returns whether it was kept.
+    /// Decides what happens to an attempt that was not granted. Returns whether the attempt was kept.
+    ///
+    /// An attempt with an entry in the server's queue is kept for the next request, and any attempt that was kept
+    /// before is revoked. Other attempts are revoked if they may have left something on the server.
     pub(crate) fn keep_entry(&mut self, attempt: &Arc<Attempt>) -> bool {
-        // An unresolved attempt may hold some nodes of a quorum. Keeping those would block the other clients.
+        // An attempt is unresolved if it may have been granted without the client knowing. On a quorum it may then hold
+        // some of the nodes, which would block other clients. So it is revoked, unless the waiter would lose a position
+        // that the server keeps for it (`keeps_entries`).
         let keep = attempt.has_entry() && (self.target.keeps_entries() || !attempt.is_unresolved());
         self.commands.revoke = if keep {
             self.dispatcher.entry.replace(Arc::clone(attempt))
@@ -199,7 +235,10 @@ impl QueueState {
         self.dispatcher.entry.as_ref()?.replied_at()
     }
 
-    /// Waits for the first signal after `seen` without a timer, because another waiter polls for this process.
+    /// Makes the dispatcher sleep without a timer, until the first signal after `seen`.
+    ///
+    /// This is for a waiter of a fair mutex while an earlier waiter polls for the process (`poll_order.rs`). It does
+    /// nothing unless the subscription is live, because no signal might then wake the dispatcher.
     pub(crate) fn suspend_polling(&mut self, seen: Seen) {
         if self.wanted_channel().is_some_and(|channel| channel.is_live()) {
             let until = Moment::MAX;
@@ -221,28 +260,32 @@ impl QueueState {
         }
     }
 
+    /// Takes the attempt that has the queue entry, so that the dispatcher can run it again or revoke it.
     pub(crate) const fn take_entry(&mut self) -> Option<Arc<Attempt>> {
         self.dispatcher.entry.take()
     }
 
-    /// Applies a message from the process channel, and returns its grant if this process can use it.
+    /// Applies a notice about a remote hand-off. Returns the grant if this process can use it without a request.
     pub(crate) fn apply_notice(&mut self, message: Notice, now: Moment) -> Option<Grant> {
         let dispatcher = &mut self.dispatcher;
         match message {
             Notice::Granted(owner, grant) => {
-                // Any other owner id is being revoked, which hands the lock off again.
+                // Ignore a grant to any other owner id. That id is being revoked, and its release hands the lock off
+                // again.
                 let entry = dispatcher.entry.as_ref().filter(|entry| entry.step.owner == owner)?;
                 let grant = entry.handed_off(grant, now);
                 match grant {
                     Some(_) => dispatcher.entry = None,
-                    // Ask the server at once, under the same owner id.
+                    // The notice is not enough to rely on. End the pause, so that a request with the same owner id
+                    // confirms the grant.
                     None => dispatcher.pause = None,
                 }
                 grant
             }
             Notice::RetryAfter(after) => {
                 let pause = dispatcher.pause.as_mut()?;
-                // Zero means that the lock is free. Any other time is a TTL, whose last millisecond must pass.
+                // Zero means that the lock is free. Any other time is a TTL, and Redis keeps a key through its last
+                // millisecond.
                 let delay = Duration::from_millis(u64::from(!after.is_zero()));
                 pause.until = pause.until.min(now.plus(after + delay));
                 None

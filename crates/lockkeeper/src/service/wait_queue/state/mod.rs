@@ -1,7 +1,15 @@
 //! The rules of the wait queue, as a state machine.
 //!
-//! Each event is a method that takes the current time. It returns its decision and records side effects as
-//! [`QueueCommands`]. Nothing here reads a clock, sends a request or wakes a task.
+//! Each event is a method of [`QueueState`], and gets the current time as an argument if it needs it. The method
+//! returns its decision, and records side effects as [`QueueCommands`], which the queue runs afterwards. Nothing here
+//! reads a clock, sends a request or wakes a task, so tests can try every short sequence of events.
+//!
+//! - This file handles callers that arrive and leave, holds, local hand-offs and releases.
+//! - `attempts.rs` handles attempts that were not granted.
+//! - `next.rs` decides what the dispatcher does next.
+//!
+//! Two terms recur. The *head* is the first waiter. The *shared hold* is this process's one hold on a mutex, which its
+//! callers use one after another.
 
 mod attempts;
 mod next;
@@ -24,6 +32,7 @@ use crate::service::attempt::{Attempt, WaitTimeout, Request};
 use crate::service::hold::{Hold, HoldState};
 use crate::service::retry::FailureStreak;
 
+/// Everything that one wait queue knows about its waiters, its holds and its requests in flight.
 #[derive(Debug)]
 pub(super) struct QueueState {
     target: Arc<Target>,
@@ -31,7 +40,7 @@ pub(super) struct QueueState {
     waiters: VecDeque<Arc<LocalWaiter>>,
     /// The holds of this process. A mutex has at most one, the *shared hold*.
     holds: Vec<Arc<Hold>>,
-    /// The number of guards that the shared hold has had.
+    /// The number of guards that the shared hold has had. Each has used one of its reserved fencing tokens.
     tokens_used: u32,
     /// The start of the hand-off budget of the shared hold.
     budget_since: Moment,
@@ -40,21 +49,28 @@ pub(super) struct QueueState {
     dispatcher: DispatcherState,
     /// The number of direct attempts in flight.
     direct_attempts: u32,
-    /// The start of the direct attempt whose outcome the other callers are waiting for.
+    /// When the first caller of an idle mutex began its direct attempt. While this is set, later callers wait for the
+    /// outcome.
     first_direct: Option<Moment>,
     /// The number of releases in flight.
     releasing: u32,
+    /// Since when at least one release has been in flight without a break.
     releasing_since: Moment,
     /// The result of the last release since the last grant.
     pub(super) last_release: Option<ReleaseOutcome>,
     /// When the object was last known to be held, by this process or another.
     last_busy: Moment,
-    /// The failures since the last grant or refusal.
+    /// The failed requests since the last grant or busy reply.
     failures: Option<FailureStreak>,
-    /// Those of them that may have been granted, with their waiters, if such a grant never expires.
+    /// For a counting semaphore: the failed attempts that may have been granted, with their waiters.
+    ///
+    /// Its permits never expire, so these need special care. See `fail_in_doubt`.
     in_doubt: Vec<(Arc<LocalWaiter>, FailureStreak)>,
+    /// The pauses after failed attempts.
     backoff: Backoff,
-    /// Whether a caller has waited for a local holder since the queue was last empty. Grants then reserve more tokens.
+    /// Whether a caller has had to wait for another local caller since the queue was last empty.
+    ///
+    /// Attempts then reserve a block of tokens, so that the hold can be handed off locally.
     is_contended: bool,
     yielding: Yielding,
     pub(super) commands: QueueCommands,
@@ -63,7 +79,9 @@ pub(super) struct QueueState {
 /// The side effects of an event. The queue runs them in this order, after unlocking the state.
 #[derive(Debug, Default)]
 pub(super) struct QueueCommands {
+    /// An attempt whose owner id must be revoked.
     pub(super) revoke: Option<Arc<Attempt>>,
+    /// The waiters that get an error.
     pub(super) fail: Vec<(Arc<LocalWaiter>, Error)>,
     pub(super) start_dispatcher: bool,
     pub(super) wake_dispatcher: bool,
@@ -116,6 +134,8 @@ impl QueueState {
             self.failures = None;
             self.in_doubt.clear();
         }
+        // Three cases follow: an object whose callers each get their own hold, a mutex that this process holds, and (in
+        // the remaining branches) a mutex that it does not hold.
         if !self.target.spec.has_one_hold() {
             if is_try || is_idle {
                 return self.begin_direct(false);
@@ -131,11 +151,12 @@ impl QueueState {
             self.is_contended = true;
         } else if is_try
             && self.has_waiters()
-            && let Some(refusal) = self.dispatcher.last_busy_reply
-            && now < refusal.fresh_until
+            && let Some(busy) = self.dispatcher.last_busy_reply
+            && now < busy.fresh_until
         {
-            // The dispatcher was just refused. Another request could only overtake the waiters.
-            return Admission::Busy(refusal.expires.map(|expires| expires.since(now)));
+            // The dispatcher has just found the lock busy, so the try gets the same reply. A request of its own could
+            // succeed only by overtaking the waiters.
+            return Admission::Busy(busy.expires.map(|expires| expires.since(now)));
         } else if is_idle && self.first_direct.is_none() && self.yields_until(now).is_none() {
             self.first_direct = Some(now);
             return self.begin_direct(true);
@@ -153,7 +174,7 @@ impl QueueState {
         Admission::Queued(waiter)
     }
 
-    /// Counts a direct attempt until [`end_direct`](Self::end_direct).
+    /// Counts a direct attempt as in flight until [`end_direct`](Self::end_direct).
     pub(super) const fn begin_direct(&mut self, first: bool) -> Admission {
         self.direct_attempts += 1;
         Admission::Direct { first }
@@ -199,7 +220,9 @@ impl QueueState {
         self.wake_dispatcher();
     }
 
-    /// Fails the waiters without a time limit that have waited through `unreachable_after` of an outage.
+    /// Fails each waiter that has no wait timeout, once it has waited through `unreachable_after` of an outage.
+    ///
+    /// A waiter that arrived during the outage counts from its own arrival.
     fn fail_unlimited(&mut self, error: &Error, outage_since: Moment, settings: &Settings, now: Moment) {
         self.fail_waiters(error, &|waiter| {
             let waited = now.since(outage_since.max(waiter.since));
@@ -254,8 +277,9 @@ impl QueueState {
         if self.target.spec.has_one_hold() {
             replaced = self.holds.pop();
             self.tokens_used = 0;
-            // Counting from the arrival keeps a slow network from using the budget up. But the key of a fixed lease
-            // outlives it by only one budget, counted from the request.
+            // The hand-off budget normally starts when the grant arrives, so that a slow network does not use it up.
+            // With a fixed lease it starts at the request, because the key's extra TTL covers only one budget from that
+            // moment.
             self.budget_since = if hold.is_renewed() { now } else { hold.grant.since };
             self.not_picked_up.clear();
         }
@@ -267,7 +291,7 @@ impl QueueState {
         replaced
     }
 
-    /// Forgets the outcome of earlier attempts, after a grant or a refusal.
+    /// Forgets the outcome of earlier attempts, after a grant or a busy reply.
     fn attempt_answered(&mut self, now: Moment) {
         self.fail_in_doubt(now);
         self.last_busy = now;
@@ -286,7 +310,11 @@ impl QueueState {
         Token::new(token)
     }
 
-    /// Removes the head of the queue if it may use `hold`, and returns it with its token.
+    /// Removes the head of the queue if it may use `hold`, and returns it with its fencing token.
+    ///
+    /// The head must want a hold with the same properties. For the first guard of a hold, that is all. Each later guard
+    /// is a local hand-off, which also needs a reserved token and time left in the hand-off budget. A hold with
+    /// `max_hold` is never handed off, because the next caller would get only the rest of that time.
     pub(super) fn hand_off(
         &mut self,
         hold: &Arc<Hold>,
@@ -356,7 +384,8 @@ impl QueueState {
     /// Records the reply to a release, or `None` if the client stopped trying.
     pub(super) fn released(&mut self, reply: Option<Released>, settings: &Settings, now: Moment) {
         self.releasing = self.releasing.saturating_sub(1);
-        // Revoking a mere waiter must not hide the result of releasing a hold.
+        // `NotThere` is also the reply when a release only removes a queue entry. It must not replace the result of
+        // releasing a real hold.
         self.last_release = match reply {
             Some(Released::NotThere) => self.last_release.or(Some(ReleaseOutcome::NothingHeld)),
             Some(_) => Some(ReleaseOutcome::Freed),
@@ -365,7 +394,8 @@ impl QueueState {
         if let Some(Released::Freed { receivers }) = reply {
             if self.target.spec.local_callers == LocalCallers::Concurrent && self.dispatcher.is_running {
                 self.dispatcher.freed = self.dispatcher.freed.saturating_add(1);
-                // This reply is as good as the release's signal, which may come much later.
+                // This process has freed permits itself, so the dispatcher need not wait for the signal, which may come
+                // much later. From the second such release on, a pause that waits for a signal ends at once.
                 if self.dispatcher.freed > 1 {
                     self.dispatcher.pause.take_if(|pause| pause.seen.is_some());
                 }
@@ -377,7 +407,7 @@ impl QueueState {
         self.wake_dispatcher();
     }
 
-    /// Until when this process leaves the lock to other processes.
+    /// Until when this process leaves the lock to other processes. `None` if it may acquire now.
     pub(super) fn yields_until(&mut self, now: Moment) -> Option<Moment> {
         self.yielding.until(self.dispatcher.signals(), now)
     }
@@ -392,7 +422,7 @@ impl QueueState {
     }
 }
 
-/// How a release ended. A later variant says more about a name than an earlier one.
+/// How a release ended. The variants are ordered, so that the greatest of several outcomes is the one to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReleaseOutcome {
     /// There was no hold, as when the release only removed a waiter.

@@ -1,4 +1,13 @@
 //! Decides what the dispatcher does next, and when this process leaves a contended lock to others.
+//!
+//! The dispatcher calls [`QueueState::next`] in a loop, and carries out the [`DispatcherStep`] that it returns. The
+//! first of these rules that applies decides:
+//!
+//! 1. If a waiter has not picked up its guard in time, take the guard back.
+//! 2. If no waiter is left, stop, once all guards are picked up.
+//! 3. If this process itself holds, acquires, releases or yields the mutex, pause.
+//! 4. If the pause after the last attempt has not ended, continue it.
+//! 5. Otherwise make an attempt for the head. After a busy reply, subscribe first.
 
 use std::sync::Arc;
 
@@ -28,9 +37,9 @@ pub(super) struct DispatcherState {
     /// The attempt that has an entry in the server's queue.
     pub(super) entry: Option<Arc<Attempt>>,
     subscription: Option<(Topic, Arc<Channel>)>,
-    /// The number of grants since the last attempt that was refused or failed.
+    /// The number of grants since the last attempt that found the object busy or failed.
     pub(super) grants_in_a_row: usize,
-    /// The number of holds that this process has released since the last attempt.
+    /// For a semaphore: the number of holds that this process has released since the last attempt.
     pub(super) freed: usize,
 }
 
@@ -53,7 +62,7 @@ impl DispatcherState {
 /// The server's latest reply that the object is busy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastBusyReply {
-    /// When the first of the refusals since the last grant arrived.
+    /// When the first busy reply since the last grant arrived.
     pub(super) since: Moment,
     /// When the holder's lease expires, if known.
     pub(super) expires: Option<Moment>,
@@ -95,9 +104,9 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     },
 }
 
-/// When the dispatcher checks for a guard that was not picked up, or for a release without a reply.
+/// When a sleeping dispatcher must next check for a guard that was not picked up, or for a release without a reply.
 ///
-/// Neither a local hand-off nor the start of a release wakes it.
+/// It needs this timer because neither a local hand-off nor the start of a release wakes it.
 fn next_check(settings: &Settings, now: Moment) -> Moment {
     now.plus(
         settings
@@ -107,7 +116,9 @@ fn next_check(settings: &Settings, now: Moment) -> Moment {
 }
 
 impl QueueState {
-    /// `answered` is the time of the server's last answer to any request.
+    /// Returns the dispatcher's next step, by the rules at the top of this file.
+    ///
+    /// `answered` is when the server last replied to any request of the keeper.
     pub(crate) fn next(&mut self, settings: &Settings, answered: Moment, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
         self.fail_in_doubt(now);
@@ -144,7 +155,11 @@ impl QueueState {
         self.attempt(settings, now)
     }
 
-    /// The pause while this process itself holds, acquires, releases or yields a mutex.
+    /// The pause while this process itself holds, acquires, releases or yields a mutex. `None` if it does none of
+    /// these.
+    ///
+    /// An attempt would be useless or unfair during that time. But a direct attempt or an unlock runs in a caller's
+    /// future, which may never be polled again. So the dispatcher waits for those only for a while.
     fn local_pause(&mut self, settings: &Settings, answered: Moment, now: Moment) -> Option<DispatcherPause> {
         let next_check = next_check(settings, now);
         if let Some(deadline) = self.shared_hold().map(|hold| hold.deadline()) {
@@ -164,7 +179,8 @@ impl QueueState {
             if now < retry_deadline.end() {
                 return Some(DispatcherPause::until(retry_deadline.end()));
             }
-            // While the server answers others, the waiters proceed. The future of an unlock may no longer be polled.
+            // The release has had no reply for a long time. If the server replies to other requests, the future of the
+            // unlock is probably not being polled, and the waiters proceed. If the server is silent, this is an outage.
             retry_deadline.note_answer(answered);
             if now >= retry_deadline.end() {
                 let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(retry_deadline.since));
@@ -178,7 +194,7 @@ impl QueueState {
         Some(DispatcherPause { until, seen })
     }
 
-    /// Starts an attempt for the head of the queue. After a refusal, the dispatcher subscribes first.
+    /// Starts an attempt for the head of the queue. After a busy reply, the dispatcher subscribes first.
     fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
         let waiter = Arc::clone(&self.waiters[0]);
         let needs_signals = self.dispatcher.last_busy_reply.is_some() && waiter.request.polling.is_none();
@@ -198,10 +214,11 @@ impl QueueState {
         }
     }
 
-    /// How many waiters behind `head` are likely to be granted along with it.
+    /// For a semaphore: how many *followers*, the waiters behind `head`, get an attempt at the same time as the head.
     ///
-    /// One attempt for each round trip could not keep a large semaphore in use. So the number of attempts doubles while
-    /// all are granted, and covers what this process has just released.
+    /// With one attempt for each round trip, a semaphore with many permits would stay mostly unused. So the number of
+    /// attempts doubles for as long as all are granted. It is also at least the number of holds that this process has
+    /// just released.
     fn followers(&mut self, head: &LocalWaiter) -> usize {
         if self.target.spec.local_callers != LocalCallers::Concurrent {
             return 0;
@@ -211,16 +228,19 @@ impl QueueState {
         behind.take_while(|waiter| waiter.waits_like(head)).count()
     }
 
+    /// Resets the dispatcher's state, and returns the step that stops it.
     fn stop(&mut self, now: Moment) -> DispatcherStep {
         self.is_contended &= self.releasing > 0 || !self.holds.is_empty();
         let entry = std::mem::take(&mut self.dispatcher).entry;
         if entry.is_some() {
-            // The lock may just have been handed off to this entry.
+            // The lock may just have been handed off to this entry. So its revocation counts as a release, for which
+            // the next attempt waits.
             self.begin_release(now);
         }
         DispatcherStep::Stop(entry)
     }
 
+    /// Records that the dispatcher has subscribed to `topic`.
     pub(crate) fn subscribed(&mut self, topic: Topic, channel: &Arc<Channel>) {
         self.dispatcher.subscription = Some((topic, Arc::clone(channel)));
     }
@@ -241,13 +261,20 @@ impl QueueState {
     }
 }
 
-/// Tracks a run of consecutive grants to this process, and the pause that follows a long run.
+/// Makes this process pause after it has had a contended lock for a long time, so that other processes get it.
+///
+/// A process that releases and at once acquires again is usually faster than the waiters that its release wakes. So it
+/// counts its *run*: its consecutive grants without a busy reply. If the run has used up the hand-off budget, and a
+/// release has signalled other processes, this process sends no attempt for `Settings::yield_time`.
+///
+/// This pause is in the client. It is separate from the yield on the server that `ARCHITECTURE.md` describes.
 #[derive(Debug, Default)]
 pub(super) struct Yielding {
     /// The start of the run and its number of grants, including local hand-offs.
     run: Option<(Moment, u32)>,
     /// The end of the pause, and the signal count at which it ends early.
     pause: Option<(Moment, u64)>,
+    /// The signal count when the latest release began.
     signals_at_release: u64,
 }
 
@@ -266,7 +293,11 @@ impl Yielding {
         self.signals_at_release = signals;
     }
 
-    /// Starts a pause if the run has used up the hand-off budget and the release signalled other processes.
+    /// Handles the reply to a release that signalled `receivers` subscribers. `is_subscribed` says if this process is
+    /// one.
+    ///
+    /// Starts a pause if the run has used up the hand-off budget, and another process was signalled. A budget below the
+    /// default does not make the pauses more frequent.
     pub(super) fn freed(&mut self, receivers: u64, is_subscribed: bool, settings: &Settings, now: Moment) {
         let Some((started, grants)) = self.run else { return };
         let (budget, least) = (settings.handoff, HandoffBudget::default());
@@ -275,7 +306,8 @@ impl Yielding {
         }
         self.run = None;
         if receivers > u64::from(is_subscribed) {
-            // Expect one release signal per subscriber, this process included.
+            // The pause ends early once each subscriber can have had its turn. That takes one signal per subscriber:
+            // the signal of this release, and one for the release of each other process.
             self.pause = Some((now.plus(settings.yield_time), self.signals_at_release + receivers));
         }
     }

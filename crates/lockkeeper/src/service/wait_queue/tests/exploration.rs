@@ -26,9 +26,9 @@ enum Event {
     TryLock,
     CancelHead,
     Dispatch,
-    /// The server grants the oldest attempt in flight. `Refuse` and `Fail` are the other outcomes.
+    /// The server grants the oldest attempt in flight. `Busy` and `Fail` are the other outcomes.
     Grant,
-    Refuse,
+    Busy,
     Fail,
     Signal,
     Unlock,
@@ -43,7 +43,7 @@ const EVENTS: [Event; 12] = [
     Event::CancelHead,
     Event::Dispatch,
     Event::Grant,
-    Event::Refuse,
+    Event::Busy,
     Event::Fail,
     Event::Signal,
     Event::Unlock,
@@ -138,7 +138,7 @@ impl Model {
                 }
             },
             Event::Grant => !self.sent.is_empty() && self.guards.is_empty(),
-            Event::Refuse | Event::Fail => !self.sent.is_empty(),
+            Event::Busy | Event::Fail => !self.sent.is_empty(),
             Event::Signal | Event::Tick => matches!(self.dispatcher, Task::Asleep(..) | Task::AwaitingReply),
             Event::Unlock => !self.guards.is_empty(),
             Event::ReleaseReply => self.releases > 0,
@@ -157,7 +157,7 @@ impl Model {
             Event::Lock | Event::TryLock => self.arrive(event == Event::Lock),
             Event::CancelHead => self.bench.state.leave(&self.waiters.pop_front().unwrap()),
             Event::Dispatch => self.dispatch(),
-            Event::Grant | Event::Refuse | Event::Fail => self.reply(event),
+            Event::Grant | Event::Busy | Event::Fail => self.reply(event),
             Event::Signal => self.subscription.channel().signal(),
             Event::Unlock => {
                 let hold = self.guards.pop_front().unwrap();
@@ -250,7 +250,7 @@ impl Model {
             }
         };
         let Bench { state, settings, .. } = &mut self.bench;
-        if event == Event::Refuse {
+        if event == Event::Busy {
             state.found_busy(&waiter, Busy::until(None), seen, settings, now);
         } else {
             let error = StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(1)));
@@ -332,7 +332,7 @@ fn random_orders_of_events_keep_the_rules() {
     }
 }
 
-/// Short ticks and a full queue, so that the end of the budget crosses the other events.
+/// Short ticks and a full queue, so that the end of the hand-off budget crosses the other events.
 #[test]
 fn random_orders_with_local_handoffs_keep_the_rules() {
     for seed in 0..1_000 {
@@ -345,7 +345,7 @@ fn random_orders_with_local_handoffs_keep_the_rules() {
                 events.retain(|event| {
                     !matches!(
                         event,
-                        Event::TryLock | Event::CancelHead | Event::Refuse | Event::Fail | Event::Lose
+                        Event::TryLock | Event::CancelHead | Event::Busy | Event::Fail | Event::Lose
                     )
                 });
             }

@@ -84,14 +84,14 @@ impl Bench {
         }
     }
 
-    fn refuse(&mut self, waiter: &Arc<LocalWaiter>) {
+    fn find_busy(&mut self, waiter: &Arc<LocalWaiter>) {
         let channel = EmbeddedEngine::new();
         let subscription = crate::engine::Engine::subscribe(&channel, &self.target, &Topic::CHANGE);
         self.state.subscribed(Topic::CHANGE, subscription.channel());
         let seen = subscription.channel().seen(false);
         self.state.count_attempt(waiter);
         self.state
-            .refused(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
+            .found_busy(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
     }
 
     fn grant(&mut self, request: &Request) -> Arc<Hold> {
@@ -164,14 +164,14 @@ fn a_try_does_not_overtake_waiters() {
         bench.now(),
     );
     assert!(Arc::ptr_eq(&bench.attempted(), &waiter));
-    bench.refuse(&waiter);
+    bench.find_busy(&waiter);
     assert!(matches!(bench.arrive(&trying()), Admission::Busy(_)));
     bench.now += 200;
     assert!(matches!(bench.arrive(&trying()), Admission::Direct { first: false }));
 }
 
 #[test]
-fn a_refusal_concerns_only_the_caller_who_asked() {
+fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let mut bench = Bench::new(&SEMAPHORE);
     assert!(matches!(bench.arrive(&waiting()), Admission::Direct { .. }));
     let greedy = bench
@@ -183,7 +183,7 @@ fn a_refusal_concerns_only_the_caller_who_asked() {
     assert!(!bench.state.commands.wake_dispatcher);
     bench.state.leave(&greedy);
     assert!(bench.state.commands.wake_dispatcher);
-    bench.refuse(&greedy);
+    bench.find_busy(&greedy);
     assert_eq!(modest.attempts.load(Ordering::Relaxed), 0);
     assert!(
         Arc::ptr_eq(&bench.attempted(), &modest),
@@ -198,7 +198,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     let first = bench.state.enqueue_first(&once_more, bench.now()).unwrap();
     let next = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &first));
-    bench.refuse(&first);
+    bench.find_busy(&first);
     assert!(
         matches!(&bench.state.commands.fail[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
     );
@@ -212,7 +212,7 @@ fn the_pause_of_a_polling_waiter_is_not_inherited() {
     let first = bench.state.enqueue_first(&rarely, bench.now()).unwrap();
     let next = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &first));
-    bench.refuse(&first);
+    bench.find_busy(&first);
     assert!(bench.is_pausing());
     bench.state.leave(&first);
     assert!(Arc::ptr_eq(&bench.attempted(), &next));
@@ -224,7 +224,7 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
     let first = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
     bench.queued(&waiting());
     bench.attempted();
-    bench.refuse(&first);
+    bench.find_busy(&first);
     bench.state.leave(&first);
     assert!(bench.is_pausing(), "short waits must not make many requests");
 }
@@ -321,7 +321,7 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
         requests.iter().for_each(|request| drop(bench.queued(request)));
         let mut found = Vec::new();
         // The last round stops at the waiter that wants another number of permits.
-        for (grants, is_refused, releases) in [
+        for (grants, is_busy, releases) in [
             (1, false, 0),
             (3, false, 0),
             (0, true, 0),
@@ -330,10 +330,10 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             (9, false, 0),
         ] {
             (0..grants).for_each(|_| drop(bench.grant(&waiting())));
-            if is_refused {
+            if is_busy {
                 bench
                     .state
-                    .refused(&head, Busy::until(None), None, &bench.settings, bench.now());
+                    .found_busy(&head, Busy::until(None), None, &bench.settings, bench.now());
             }
             for _ in 0..releases {
                 let freed = Some(Released::Freed { receivers: 0 });

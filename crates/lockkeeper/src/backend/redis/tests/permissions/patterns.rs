@@ -30,7 +30,7 @@ pub(super) fn keys(object: &str) -> BTreeSet<String> {
     starts(specs.into_iter().flat_map(keys))
 }
 
-/// The prefixes of the keys that an object passes only in a quorum's clean-up of a refused attempt.
+/// The prefixes of the keys that an object passes only in a quorum's clean-up after a busy attempt.
 pub(super) fn clean_up_keys(spec: &'static ObjectSpec) -> BTreeSet<String> {
     let target = samples::target(spec, Name::new(NAME).unwrap());
     &starts(samples::keys(&target.without_signal().into())) - &starts(samples::keys(&target))

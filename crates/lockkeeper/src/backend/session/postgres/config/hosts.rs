@@ -1,4 +1,7 @@
-//! The hosts and ports of a URL, which its parameters and the environment may replace.
+//! Works out the hosts and ports of a PostgreSQL URL, by the rules of libpq.
+//!
+//! They can come from three places. The parameters `host`, `hostaddr` and `port` take precedence, then comes the URL's
+//! `host:port` list, and last the environment variables, such as `PGHOST`.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,7 +16,8 @@ const DEFAULT_PORT: u16 = 5432;
 /// Where Debian's and Red Hat's servers have their sockets.
 const SOCKET_FOLDER: &str = "/var/run/postgresql";
 
-/// Returns where to connect. If `hostaddr` replaces a host, `tls` gets the host's name.
+/// Returns the hosts and ports to connect to. If `hostaddr` replaces a host by an IP address, the host's name is stored
+/// in `tls`, for checking the certificate.
 pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Result<Vec<(String, u16)>, Error> {
     let (parameters, (hosts_in_url, ports_in_url)) = (&url.parameters, hosts_and_ports(url)?);
     let list = |name, in_url| {
@@ -69,7 +73,8 @@ fn hosts_and_ports(url: &ServerUrl<'_>) -> Result<(Option<String>, Option<String
     Ok((Some(decode(&hosts)?), Some(ports).filter(|ports| !ports.is_empty())))
 }
 
-/// Applies `hostaddr`, with which a host is only the name that the server's certificate must have.
+/// Applies `hostaddr`: the client connects to these IP addresses, and uses the host's name only to check the
+/// certificate.
 fn replace_by_addresses(
     hosts: &mut [String],
     addresses: Vec<String>,

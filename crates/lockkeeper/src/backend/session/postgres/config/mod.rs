@@ -1,4 +1,7 @@
-//! The connection settings for PostgreSQL, with the meanings that libpq gives a URL.
+//! Parses a PostgreSQL URL into connection settings.
+//!
+//! An application should be able to give Lockkeeper the URL that it already uses for its own connections. So the URL
+//! and the `PG*` environment variables mean what they mean to libpq, PostgreSQL's standard client library.
 
 mod hosts;
 pub(super) mod parameters;
@@ -18,9 +21,9 @@ use crate::postgres::{DEFAULT_SCHEMA, identifier};
 
 #[derive(Clone, Debug)]
 pub(crate) struct PostgresConfig {
-    /// A host that starts with a slash is the folder of a unix socket.
+    /// The hosts, the login and the timeouts. A host that starts with a slash is the folder of a unix socket.
     pub(crate) session: SessionConfig,
-    /// Everything for the driver but the login.
+    /// The settings for `tokio-postgres`. The login is missing, because it is looked up for each new connection.
     pub(crate) driver: tokio_postgres::Config,
     pub(super) schema: String,
     /// The schema as it is written in SQL.
@@ -85,7 +88,8 @@ impl PostgresConfig {
     }
 }
 
-/// As in libpq, a certificate is checked only on request: by `sslmode`, or by naming an authority.
+/// Reads the TLS settings. As in libpq, the server's certificate is checked only if the URL asks for that, with
+/// `sslmode` or by naming a certificate authority.
 fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings>), Error> {
     let get = |ours, libpq| (parameters.get(ours).map(str::to_owned)).or_else(|| setting(parameters, libpq, None));
     let (ca, server_name) = (get("tls-ca", "sslrootcert"), parameters.get("tls-server-name"));

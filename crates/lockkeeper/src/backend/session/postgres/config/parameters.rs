@@ -1,4 +1,8 @@
-//! Which parameters a URL may have, and the environment variables that stand in for them.
+//! The query parameters that a PostgreSQL URL may have, and the environment variables that stand in for them.
+//!
+//! The URL is often shared with the application's own driver, so it may have parameters that are not meant for
+//! Lockkeeper. Each known parameter takes effect, is ignored because it is harmless, or is rejected because ignoring it
+//! would be unsafe.
 
 use std::env;
 
@@ -7,7 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::connect::url::{ServerUrl, UrlParameters, decode, invalid};
 use crate::error::Error;
 
-/// The parameters of Lockkeeper beside the common ones, in the order of the documentation.
+/// Lockkeeper's own parameters that only PostgreSQL has, in the order of the documentation.
 pub(crate) const OWN_PARAMETERS: [&str; 1] = ["lockkeeper-schema"];
 
 /// The parameters of libpq that take effect, each with the environment variable that stands in for it.
@@ -28,10 +32,11 @@ const LIBPQ_PARAMETERS: [(&str, &str); 14] = [
     ("channel_binding", "PGCHANNELBINDING"),
 ];
 
-/// The settings of libpq that choose or verify the server, and that a keeper cannot follow.
+/// The settings of libpq that choose or verify the server in a way that a keeper does not support.
 ///
-/// Each has its environment variable, the values that change nothing for a keeper, and advice.
-const REFUSED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
+/// Ignoring one could connect to the wrong server, or skip a check. Each row has the parameter, its environment
+/// variable, the values that are harmless and so accepted, and advice for the error message.
+const REJECTED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
     (
         "service",
         "PGSERVICE",
@@ -72,7 +77,8 @@ const REFUSED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
     ),
 ];
 
-/// The parameters that only concern the application's own connections. A keeper always looks for the primary.
+/// The parameters that concern only the application's own connections. They include `target_session_attrs`, because a
+/// keeper always looks for the primary.
 const IGNORED_PARAMETERS: [&str; 26] = [
     "schema",
     "currentSchema",
@@ -112,7 +118,8 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
         let (name, value) = pair.split_once('=').unwrap_or_default();
         let name = decode(name)?;
         if let Some(option) = name.strip_prefix("options[").and_then(|rest| rest.strip_suffix(']')) {
-            // This form is that of sqlx, for which a plus is a space. The server splits options at bare spaces.
+            // `options[name]=value` is the syntax of sqlx, for which a plus is a space. The server splits options at
+            // spaces, so those in the value are escaped.
             let option = format!("{option}={}", decode(&value.replace('+', " "))?);
             let option = format!("-c {}", option.replace('\\', r"\\").replace(' ', r"\ "));
             options.push(utf8_percent_encode(&option, NON_ALPHANUMERIC).to_string());
@@ -137,20 +144,20 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
     Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
 }
 
-/// Parses a [normalized] URL, and refuses the parameters that a keeper cannot follow.
+/// Parses a [normalized] URL, and rejects the parameters that a keeper does not support.
 pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
-    let refused = REFUSED_PARAMETERS.map(|(name, ..)| name);
+    let rejected = REJECTED_PARAMETERS.map(|(name, ..)| name);
     let url = ServerUrl::parse_shared(
         url,
         &[&OWN_PARAMETERS[..], &libpq].concat(),
-        &[&refused[..], &IGNORED_PARAMETERS].concat(),
+        &[&rejected[..], &IGNORED_PARAMETERS].concat(),
     )?;
     check_supported(&url.parameters).map(|()| url)
 }
 
 fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
-    for (name, variable, harmless, advice) in REFUSED_PARAMETERS {
+    for (name, variable, harmless, advice) in REJECTED_PARAMETERS {
         let (source, value) = match parameters.get(name) {
             Some(value) => (format!("the parameter {name}"), value.into()),
             None => (
@@ -167,7 +174,8 @@ fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
     Ok(())
 }
 
-/// The value of a parameter, or else that from another part of the URL, or else that of the environment.
+/// Looks up a libpq setting: first in the query parameters, then `in_url` (the value from another part of the URL), and
+/// last in the environment. An empty value counts as unset.
 pub(super) fn setting(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Option<String> {
     let (_, variable) = LIBPQ_PARAMETERS.iter().find(|(known, _)| *known == name)?;
     let value = parameters.get(name).map(str::to_owned).or(in_url);

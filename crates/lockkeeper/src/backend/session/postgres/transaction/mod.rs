@@ -1,4 +1,10 @@
-//! The request of the step `transact`, which carries the transactions of several callers.
+//! Encodes the engine's transactions for PostgreSQL, and merges those of several callers into one request.
+//!
+//! A *call* is the transaction of one caller, as a `TransactRequest`. The queue in `calls.rs` collects concurrent calls
+//! in a `TransactBatch`. The batch is sent as JSON to the SQL function `transact` (`postgres/v1/changes.sql`), which
+//! applies or skips each call by itself. The batch then splits the reply into one `TransactReply` for each call.
+//!
+//! A batch that only locks or only unlocks uses a cheaper procedure instead (`typed.rs`).
 
 mod typed;
 
@@ -17,21 +23,24 @@ use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
-/// With more callers of one name, the schema could not give each of them 16 tokens.
+/// The most calls in one batch. A batch takes 1,024 fencing tokens for a name, so each caller gets at least 16.
 const MAX_CALLS: usize = 64;
 
+/// The argument of the SQL function `transact`: one call, or the merged calls of a batch.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct TransactRequest {
     session: Option<i64>,
-    /// If it is set, the request is refused after the session has ended, or has settled a later generation.
+    /// The session's generation, for a commit that writes. The server refuses the request if the session has ended, or
+    /// if `settle` has raised its generation since.
     pub(super) generation: Option<u64>,
-    /// Whether the changes must be flushed before anyone sees them.
+    /// Whether the changes must be flushed before other clients can see them.
     is_durable: bool,
     /// Whether what the request has read must be flushed before the reply.
     must_flush: bool,
     /// The names that are written or have a condition.
     locks: Vec<String>,
-    /// The largest number of calls that add entries under one name.
+    /// The largest number of calls that add entries under one name. The server divides its block of tokens by this
+    /// number.
     turns: usize,
     conditions: Vec<CallRow<ConditionRow>>,
     removals: Vec<CallRow<RemovalRow>>,
@@ -40,7 +49,7 @@ pub(super) struct TransactRequest {
     reads: Vec<ReadRow>,
 }
 
-/// A row of the request, with the index of its call.
+/// One condition or write of the request, with the index of the call to which it belongs.
 #[derive(Clone, Debug, Serialize)]
 struct CallRow<T> {
     call: usize,
@@ -51,15 +60,17 @@ struct CallRow<T> {
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 enum ConditionRow {
+    /// The name has no entries.
     Empty {
         name: String,
         if_empty: bool,
     },
-    /// Version 0 stands for no record.
+    /// The name's record has this version, where 0 stands for no record.
     Record {
         name: String,
         version: u64,
     },
+    /// The entry exists.
     Exists(RowKey),
 }
 
@@ -72,7 +83,8 @@ struct RemovalRow {
 
 #[derive(Clone, Debug, Serialize)]
 struct AdditionRow {
-    /// How many earlier calls of the request write this name.
+    /// How many earlier calls of the request write this name. It selects the entry's position and its share of the
+    /// tokens.
     turn: usize,
     id: i64,
     owner: String,
@@ -94,11 +106,11 @@ struct RecordRow {
 #[derive(Clone, Debug, Serialize)]
 struct ReadRow {
     name: String,
-    /// The owner ids for which an excerpt is enough.
+    /// The owner ids for which an excerpt is enough. `None` asks for all entries.
     owners: Option<Vec<String>>,
 }
 
-/// What became of one call.
+/// The result of one call.
 #[derive(Debug)]
 pub(super) struct TransactReply {
     pub(super) is_applied: bool,
@@ -113,6 +125,7 @@ struct TransactRows<T> {
     snapshots: Vec<SnapshotRow>,
 }
 
+/// Parses a procedure's reply. It is a JSON object with snapshots if the procedure has read names, and otherwise bare.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<(T, Vec<SnapshotRow>), StepError> {
     let parsed = if text.starts_with('{') {
         serde_json::from_str(text).map(|TransactRows { reply, snapshots }| (reply, snapshots))
@@ -122,6 +135,7 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<(T, Vec<SnapshotRow>), StepE
     parsed.map_err(malformed_reply)
 }
 
+/// A row for a request with a single call. `TransactBatch::push` sets the real index.
 const fn first_call<T>(row: T) -> CallRow<T> {
     CallRow { call: 0, row }
 }
@@ -134,7 +148,7 @@ impl TransactRequest {
         request
     }
 
-    /// Makes all changes or none, and reads their names. `next_id` numbers the new entries.
+    /// A request that makes all changes or none, and reads their names. `next_id` numbers the new entries.
     pub(super) fn of(session: Option<i64>, changes: &[NameChange], next_id: impl Fn() -> i64) -> Self {
         let mut request = Self {
             session,
@@ -193,7 +207,8 @@ impl TransactRequest {
         self.reads.push(ReadRow { name: name(), owners });
     }
 
-    /// The removal of an own entry needs no flush, because this session removes it again if a crash restores it.
+    /// Adds the removal of an entry. It must be flushed only if the entry belongs to another session. If a crash
+    /// restores one of this session's own entries, the session removes it again.
     fn remove(&mut self, mut key: RowKey) {
         self.is_durable |= Some(key.session) != self.session;
         let name = take(&mut key.name);
@@ -212,7 +227,7 @@ impl TransactRequest {
     }
 }
 
-/// Several calls in one request.
+/// Several calls that are merged into one request.
 #[derive(Default)]
 pub(super) struct TransactBatch {
     request: TransactRequest,
@@ -220,12 +235,15 @@ pub(super) struct TransactBatch {
     writers: HashMap<String, usize>,
     /// For each call, the indices of its reads. Each name is read once, for all of its callers.
     reads: Vec<Vec<usize>>,
-    /// The typed procedure that serves all of the calls.
+    /// The cheaper procedure that can serve all of the calls, if there is one.
     typed: Option<TypedProcedure>,
 }
 
 impl TransactBatch {
-    /// The server checks all conditions first, so one must not depend on an earlier call. `if_empty` is only a hint.
+    /// Whether a call can join the batch.
+    ///
+    /// The server checks the conditions of all calls before it applies any. So a call with a condition cannot join if
+    /// an earlier call writes one of its names. `if_empty` is exempt, because it is only an optimisation.
     pub(super) fn has_room_for(&self, next: &TransactRequest) -> bool {
         let own = &self.request;
         let is_binding = |condition: &CallRow<_>| !matches!(condition.row, ConditionRow::Empty { .. });
@@ -243,6 +261,7 @@ impl TransactBatch {
         !self.reads.is_empty() && self.request.session != next.session
     }
 
+    /// Merges a call into the batch.
     pub(super) fn push(&mut self, mut next: TransactRequest) {
         fn append<T>(all: &mut Vec<CallRow<T>>, rows: Vec<CallRow<T>>, call: usize) {
             all.extend(rows.into_iter().map(|CallRow { row, .. }| CallRow { call, row }));
@@ -280,6 +299,7 @@ impl TransactBatch {
         self.reads.push(next.reads.into_iter().map(index).collect());
     }
 
+    /// Builds the procedure call for the whole batch.
     pub(super) fn encode(&mut self) -> ProcedureCall {
         let request = &mut self.request;
         if let Some(typed) = self.typed {
@@ -294,9 +314,9 @@ impl TransactBatch {
         call
     }
 
-    /// Returns one reply for each call.
+    /// Splits the procedure's reply into one reply for each call.
     pub(super) fn decode(self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
-        let ((refused_calls, removed), snapshots): ((Vec<usize>, Vec<usize>), _) = match self.typed {
+        let ((unapplied_calls, removed), snapshots): ((Vec<usize>, Vec<usize>), _) = match self.typed {
             Some(TypedProcedure::Add) => {
                 let (numbers, snapshots): (Vec<_>, _) = parse(reply)?;
                 return typed::added(self.request, &numbers, snapshots);
@@ -308,7 +328,7 @@ impl TransactBatch {
             return Err(malformed_reply("a snapshot is missing"));
         }
         let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
-            is_applied: !refused_calls.contains(&call),
+            is_applied: !unapplied_calls.contains(&call),
             removed: 0,
             snapshots: reads.iter().map(|&read| snapshots[read].clone()).collect(),
         };

@@ -1,4 +1,7 @@
-//! The typed procedures for groups that only lock or only unlock. They cost the server a fraction of `transact`.
+//! The fast path for a batch that only acquires locks, or only releases the session's own entries.
+//!
+//! Such a batch calls the procedure `add_v1` or `remove_v1`. These are *typed*: they take SQL arrays instead of JSON.
+//! They have the same effect as the general function `transact`, at a fraction of its cost for the server.
 
 use tokio_postgres::types::Type;
 
@@ -18,7 +21,7 @@ pub(super) enum TypedProcedure {
 }
 
 impl TypedProcedure {
-    /// The procedure that can perform the request of one call.
+    /// The typed procedure that can perform the request of one call. `None` if it needs `transact`.
     pub(super) fn of(request: &TransactRequest) -> Option<Self> {
         let is_hint = |condition: &CallRow<_>| matches!(condition.row, ConditionRow::Empty { .. });
         let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
@@ -56,7 +59,11 @@ impl TypedProcedure {
     }
 }
 
-/// Decodes the reply of `add_entries`, which has snapshots only for the names that were not empty.
+/// Decodes the reply of `add_v1`, which has two `numbers` for each call.
+///
+/// If the name was empty, they are the first token and the number of tokens. The server then sends no snapshot, because
+/// the name has only the new entry. Otherwise the first number is 0, the second says whether the entry was added, and
+/// `snapshots` has the name's state.
 pub(super) fn added(
     request: TransactRequest,
     numbers: &[u64],
@@ -85,6 +92,7 @@ pub(super) fn added(
     replies.ok_or_else(|| malformed_reply("an entry is missing"))
 }
 
+/// The row that the server has stored for an entry under an empty name.
 fn stored(session: i64, row: AdditionRow, first: u64, count: u64) -> EntryRow {
     EntryRow {
         session,

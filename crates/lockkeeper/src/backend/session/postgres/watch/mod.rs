@@ -1,4 +1,14 @@
-//! The watches of a keeper. Only a poll ends one. Any role can send a notification, so that merely starts a poll.
+//! Implements watches on PostgreSQL, by polling.
+//!
+//! One task for each keeper polls the watched names, many of them in one request. `table.rs` decides when each name is
+//! due. There are three kinds of watch:
+//!
+//! - A *waiter* watches the entry ahead and its own. The watch ends when it has the lock, or when either entry is gone.
+//! - A *holder* watches its own entries, to notice a forced release.
+//! - An *observer* watches no entries. Its watch ends when the name's revision changes.
+//!
+//! A notification (`listen.rs`) never ends a watch, because any role can send one, so it could be forged. It only makes
+//! its name due for a poll at once.
 
 mod table;
 #[cfg(test)]
@@ -27,30 +37,38 @@ use crate::engine::StepError;
 /// A poll takes no further names once it has this many names and entries.
 const ROWS_PER_POLL: usize = 1_200;
 
-/// How many notifications are kept for watches that have yet to start. One can overtake the reply to a commit.
+/// How many recent notifications are kept.
+///
+/// A notification can arrive before the reply to the commit that queued its waiter, and so before the watch starts.
+/// Each new watch therefore checks the recent ones.
 const KEPT_MESSAGES: usize = 256;
 
-/// The pause before the next try, if a session is overdue and could not be expired.
+/// The shortest timeout of a watch. It is the pause between tries if a session ahead is overdue but could not be
+/// expired.
 const MIN_WATCH: Duration = Duration::from_millis(50);
 
-/// What each applicant ahead adds to the shortest watch in a long queue.
+/// In a long queue for a semaphore, each waiter ahead adds this to the shortest timeout of a watch.
 const WATCH_PER_APPLICANT: Duration = Duration::from_millis(100);
 
+/// The event for a waiter whose entry has become the holder.
 const GRANTED: WatchEvent = WatchEvent::FirstRemoved {
     revision: 0,
     none_ahead: true,
 };
 
-/// The revision and the exclusive holder of each name, and the numbers of the entries that are gone.
+/// The reply to a poll. For each name, it has the revision and the entry that holds the mutex or the election. It also
+/// has the indices of the polled entries that are gone, counted from 1.
 type PollReply = (Vec<(Option<u64>, Option<EntryNumbers>)>, HashSet<usize>);
 
+/// All watches of one keeper.
 #[derive(Debug)]
 pub(super) struct PolledWatches {
+    /// The number of the keeper's notification channel.
     pub(super) channel: i64,
     table: Mutex<WatchTable>,
-    /// Wakes the polling task, because a name is due earlier than it thought.
+    /// Wakes the polling task when a name becomes due before the time until which the task sleeps.
     rescheduled: Notify,
-    /// The number of watches that are not those of a holder.
+    /// The number of waiters and observers. The keeper listens for notifications only while there are any.
     pub(super) waiters: watch::Sender<usize>,
 }
 
@@ -92,6 +110,8 @@ impl PolledWatches {
         }
     }
 
+    /// Registers a watch on an escaped name, and waits until a poll ends it. `revision` is the one that the caller has
+    /// seen.
     pub(super) async fn watch(
         self: Arc<Self>,
         name: String,
@@ -112,7 +132,9 @@ impl PolledWatches {
             let number = table.last_number;
             let key = (name, if is_waiting { 0 } else { number });
             let ahead = entries.first().map(RowKey::numbers_of);
-            // A waiter watches anew whenever the session ahead may have expired. That must not speed up its polls.
+            // A waiter's watch times out whenever the session ahead may have expired, and the waiter starts a new one.
+            // If the same entry is still ahead, the queue has not moved. So keep the old timing, or each restart would
+            // speed up the polls.
             let earlier = table
                 .interrupted
                 .remove(&key.0)
@@ -161,7 +183,7 @@ impl PolledWatches {
         }
     }
 
-    /// Handles a notification, which has a revision and the name that has changed.
+    /// Handles a notification, which has a revision, a space, and the name that has changed.
     pub(super) fn deliver(&self, message: &str) {
         let (revision, name) = message.split_once(' ').unwrap_or_default();
         let mut table = lock(&self.table);
@@ -172,7 +194,8 @@ impl PolledWatches {
         self.poll_within(&mut table, &(name.to_owned(), 0), Duration::ZERO);
     }
 
-    /// Without notifications, this lets the session's waiters notice its own releases at once.
+    /// Reports that this keeper has changed a name. Without notifications, local waiters thus still notice the change
+    /// at once.
     pub(super) fn after_own_change(&self, name: &str) {
         let mut table = lock(&self.table);
         if !table.is_listening && !table.names.is_empty() {
@@ -180,7 +203,8 @@ impl PolledWatches {
         }
     }
 
-    /// Polls all waiters, because notifications may have been missed.
+    /// Records whether notifications arrive. At each change it polls all waiters, because a notification may have been
+    /// missed.
     pub(super) fn set_listening(&self, is_listening: bool) {
         let mut table = lock(&self.table);
         if std::mem::replace(&mut table.is_listening, is_listening) != is_listening {
@@ -190,6 +214,7 @@ impl PolledWatches {
         }
     }
 
+    /// Polls each name when it is due, until the future is dropped.
     pub(super) async fn keep_polling(&self, calls: &CallQueue) {
         loop {
             let started = Instant::now();
@@ -206,20 +231,24 @@ impl PolledWatches {
             let observed = lock(&self.table).observed(&keys);
             let request = json!({ "names": names, "entries": entries, "observed": observed, "channel": self.channel });
             self.apply(&keys, &entries, &calls.step(None, "poll", request).await);
-            // However many watches there are, they take at most a quarter of the connection's time.
+            // Pause after a full poll. However many watches there are, they then take at most a quarter of the
+            // connection's time.
             if keys.len() + entries.len() >= ROWS_PER_POLL {
                 sleep(3 * started.elapsed()).await;
             }
         }
     }
 
-    /// Once a name is due, its poll includes those that would be due soon, so that one request serves many.
+    /// Takes the names for the next poll off the schedule, and returns them with their watched entries.
+    ///
+    /// Once one name is due, the poll also includes those that would be due soon, so that one request serves many.
     fn take_due(&self) -> (Vec<PolledKey>, Vec<RowKey>) {
         let mut keys = Vec::new();
         let mut entries = Vec::new();
         let table = &mut *lock(&self.table);
         let now = Instant::now();
-        // The holders get a share first, so that no number of waiters keeps them from learning of a loss.
+        // Schedule 1 has the holders. They get a quarter of the poll first, so that even very many waiters cannot keep
+        // them from learning of a loss. The waiters come next, and further holders fill the rest.
         for (schedule, rows) in [(1, ROWS_PER_POLL / 4), (0, ROWS_PER_POLL), (1, ROWS_PER_POLL)] {
             while let Some((due, key)) = table.schedules[schedule].first().cloned()
                 && keys.len() + entries.len() < rows
@@ -240,9 +269,10 @@ impl PolledWatches {
         (keys, entries)
     }
 
-    /// Ends the watches that a poll has decided.
+    /// Applies the reply to a poll: ends the watches that have an event, and schedules the next poll of each name.
     ///
-    /// A watch may be newer than the poll. That can end it needlessly, but a grant stays true.
+    /// A watch may have started after the poll was sent. The older reply can then end it needlessly, which only costs a
+    /// read. It cannot grant wrongly, because an entry that was the holder stays the holder until it is removed.
     fn apply(&self, keys: &[PolledKey], entries: &[RowKey], reply: &Result<PollReply, StepError>) {
         let is_gone = |number| reply.as_ref().is_ok_and(|(_, gone)| gone.contains(&number));
         let gone = entries.iter().zip(1..).filter(|(_, number)| is_gone(*number));
@@ -264,7 +294,8 @@ impl PolledWatches {
             if std::mem::replace(&mut name.holder, holder) != holder {
                 name.moved = Instant::now();
             }
-            // The same change may concern the watches that were not polled.
+            // A poll covers only the first watches of a name. If some have ended, poll again at once for those behind
+            // them.
             let has_more = has_ended && reply.is_ok() && !name.watches.is_empty();
             let pause = if has_more { Duration::ZERO } else { table.interval(key) };
             table.poll_within(key, pause);
@@ -272,10 +303,13 @@ impl PolledWatches {
     }
 }
 
-/// How long a watch lasts. No server ends a session by itself, so it ends when one that it waits for may have expired.
+/// The timeout of a watch: the time until the first of the watched entries' sessions may have expired.
 ///
-/// A semaphore's waiter then reads all applicants, so those far from the head wait longer. They lose little, because
-/// the heartbeats of the others find expired sessions too.
+/// PostgreSQL does not expire sessions by itself. So the waiter must wake up then, and its next read expires the
+/// session if it is overdue.
+///
+/// For a semaphore, that read returns all waiters, which is expensive. So waiters far from the head of the queue get a
+/// longer timeout. They lose little, because the heartbeats of other keepers find expired sessions too.
 pub(super) fn watch_timeout(seen: &Snapshot, entries: &[Entry]) -> Duration {
     let awaited = if entries.is_empty() { &seen.entries } else { entries };
     let time_left = awaited.iter().filter_map(|entry| entry.time_left).min();

@@ -1,4 +1,9 @@
-//! Which names are watched, and when each is polled next.
+//! The table of a keeper's watches on PostgreSQL, and the schedule by which their names are polled.
+//!
+//! The interval between polls adapts. A name is polled often just after its queue has *moved*, that is, after its
+//! holder has changed, and less often the longer it stands still. Without notifications the intervals are much shorter,
+//! because a poll is then the only way to notice a release. The parent module describes the three kinds of watch:
+//! waiters, holders and observers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,41 +16,50 @@ use crate::backend::session::store::WatchEvent;
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
-/// The interval for holders, and for waiters in a queue that stands still.
+/// The longest regular interval. It applies to holders, and to waiters in a queue that stands still.
 pub(super) const QUIET_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest interval with notifications. Without them, it is the longest for the next waiter.
+/// The shortest interval while notifications arrive. Without them, it is the longest interval for the *next* waiter,
+/// which is the one directly behind the holder.
 const WAITER_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Without notifications, the shortest intervals for the next waiter of a moving queue, and for those behind it.
+/// Without notifications, the shortest interval for the next waiter.
 const NEXT_INTERVAL: Duration = Duration::from_millis(2);
+/// Without notifications, the shortest interval for a waiter further back.
 const MOVING_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The shortest interval for the names whose watches have no entries, for each such watch.
+/// A name that has only observers is polled at most once in this time, multiplied by the keeper's number of observers.
+/// That bounds the load from many observers.
 const INTERVAL_PER_OBSERVER: Duration = Duration::from_micros(500);
 
-/// Only this many of a name's waiters are polled. The others cannot go on before them.
+/// Only the first this many waiters of a name are polled. The others cannot get the lock before them.
 const POLLED_PER_NAME: usize = 64;
 
 /// The session and the id of an entry.
 pub(super) type EntryNumbers = (i64, i64);
 
-/// An escaped name, and the number of a holder's watch. All waiters of a name share the number 0.
+/// What is scheduled for polling: an escaped name and a number.
+///
+/// All waiters and observers of a name share the number 0. Each holder's watch is scheduled by itself, under its own
+/// number.
 pub(super) type PolledKey = (String, u64);
 
-/// The position of the watch's own entry, and the number of the watch.
+/// Orders the watches of a name: the queue position of the watch's own entry (0 for an observer), and its unique
+/// number.
 pub(super) type WatchKey = (i64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct WatchTable {
+    /// The number of the latest watch.
     pub(super) last_number: u64,
     pub(super) is_listening: bool,
     /// The number of watches without entries.
     pub(super) observers: u32,
     pub(super) names: HashMap<PolledKey, PolledName>,
-    /// When the waiters are due, and the holders.
+    /// When each key is due. Index 0 has the waiters and observers, and index 1 the holders.
     pub(super) schedules: [BTreeSet<(Instant, PolledKey)>; 2],
-    /// The waiters' watches that were dropped without an event, by name.
+    /// For each name, the timing of the last waiter's watch that was dropped without an event. Its next watch resumes
+    /// that.
     pub(super) interrupted: HashMap<String, InterruptedWatch>,
     /// The revision and the name of the latest notifications.
     pub(super) messages: VecDeque<(u64, String)>,
@@ -54,13 +68,16 @@ pub(super) struct WatchTable {
 #[derive(Debug)]
 pub(super) struct PolledName {
     pub(super) watches: BTreeMap<WatchKey, PolledWatch>,
-    /// `None` while a poll is in flight, unless another is wanted after it.
+    /// When the name is polled next. `None` while a poll is in flight, unless another one has been requested since.
     pub(super) due: Option<Instant>,
+    /// The entry that held the mutex or the election at the last poll.
     pub(super) holder: Option<EntryNumbers>,
-    /// When the holder last changed, or a watch started on a changed name.
+    /// When the queue last moved: the holder has changed, or a watch has started that does not resume an interrupted
+    /// one.
     pub(super) moved: Instant,
 }
 
+/// What a dropped watch knew about its queue.
 #[derive(Debug)]
 pub(super) struct InterruptedWatch {
     pub(super) ahead: Option<EntryNumbers>,
@@ -73,6 +90,7 @@ pub(super) struct PolledWatch {
     /// For a waiter, the entry ahead and then its own. Without entries, the watch ends when the revision changes.
     pub(super) entries: Vec<RowKey>,
     pub(super) revision: u64,
+    /// False for the watch of a holder.
     pub(super) is_waiting: bool,
     pub(super) event: ReplySender<WatchEvent>,
 }
@@ -110,6 +128,8 @@ impl WatchTable {
             .min()
     }
 
+    /// The pause until the next poll of a name: an eighth of the time since its queue has moved, within the bounds
+    /// above.
     pub(super) fn interval(&self, key: &PolledKey) -> Duration {
         let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
             return QUIET_INTERVAL;
@@ -127,7 +147,10 @@ impl WatchTable {
         (name.moved.elapsed() / 8).clamp(shortest, longest).max(least)
     }
 
-    /// The names that have a watch without entries. The poll asks for a notification about their first entry.
+    /// Those of the polled names that have an observer, provided that notifications arrive.
+    ///
+    /// An observer has no entry from which the server could tell whom to notify. So the poll registers the keeper's
+    /// channel on the name's first entry, whose removal then sends a notification.
     pub(super) fn observed<'a>(&self, keys: &'a [PolledKey]) -> Vec<&'a str> {
         let is_observed = |name: &PolledName| self.is_listening && name.watches.range(..(1, 0)).next().is_some();
         let observed = keys.iter().filter(|key| self.names.get(*key).is_some_and(is_observed));
@@ -154,7 +177,8 @@ impl WatchTable {
 }
 
 impl PolledName {
-    /// The watches without entries, which have position 0, and the first of the others.
+    /// The watches that a poll covers: all observers, which have position 0, and the first `POLLED_PER_NAME` of the
+    /// others.
     pub(super) fn first_watches(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
         let with_entries = self.watches.range((1, 0)..).take(POLLED_PER_NAME);
         self.watches.range(..(1, 0)).chain(with_entries)
@@ -162,6 +186,7 @@ impl PolledName {
 }
 
 impl PolledWatch {
+    /// The entry of a waiter. `None` for a holder or an observer.
     pub(super) fn own_entry(&self) -> Option<&RowKey> {
         self.entries.last().filter(|_| self.is_waiting)
     }

@@ -64,8 +64,8 @@ fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
     let applicant = |id| json!([id, id, "owner", "applicant", id, null, null, "1", 3_000, null]);
     let row = json!([1, null, Vec::from_iter((1..=500).map(applicant)), 0]);
     let seen = (serde_json::from_value::<SnapshotRow>(row).unwrap()).into_snapshot(&Name::new("a").unwrap());
-    let limits = Vec::from_iter(seen.entries.windows(2).map(|pair| watch_timeout(&seen, pair)));
-    assert_eq!(limits[..SHORT_QUEUE], [Duration::from_secs(3); SHORT_QUEUE]);
-    let reads_per_second: f64 = limits.iter().map(|timeout| timeout.as_secs_f64().recip()).sum();
+    let timeouts = Vec::from_iter(seen.entries.windows(2).map(|pair| watch_timeout(&seen, pair)));
+    assert_eq!(timeouts[..SHORT_QUEUE], [Duration::from_secs(3); SHORT_QUEUE]);
+    let reads_per_second: f64 = timeouts.iter().map(|timeout| timeout.as_secs_f64().recip()).sum();
     assert!(reads_per_second < 50.0, "{reads_per_second}");
 }

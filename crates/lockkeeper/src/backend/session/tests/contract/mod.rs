@@ -1,7 +1,8 @@
-//! Holds the simulation's model of a store against etcd, ZooKeeper and PostgreSQL, through the trait `Session`.
+//! Compares the simulation's model of a store with the real etcd, ZooKeeper and PostgreSQL, through the trait
+//! `Session`.
 //!
-//! Each of the six must keep the [`promises`] of the trait. Where the trait leaves a choice, a [`walk`] of random calls
-//! checks that each flavour of the model chooses as its store does.
+//! The three stores and their three models must all keep the [`promises`] of the trait. Where the trait leaves a
+//! choice, a [`walk`] of random calls checks that each flavour of the model chooses as its store does.
 
 mod promises;
 mod subject;

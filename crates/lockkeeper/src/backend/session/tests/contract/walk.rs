@@ -1,4 +1,4 @@
-//! Random calls from two sessions. Each answer is written down without what differs by chance, such as keys.
+//! Random calls from two sessions. Each reply is written down without the parts that differ by chance, such as keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -157,7 +157,7 @@ impl Walk<'_> {
                 // PostgreSQL hands out smaller blocks when it is busy.
                 line += &format!(", {} has tokens: {:?}", new.owner.as_str(), size.map(|size| size >= 16));
             }
-            // A refused snapshot may be partial.
+            // If the condition has failed, the snapshot may be partial.
             let whole = if change.if_empty {
                 self.session().read(&change.name).await.unwrap()
             } else {
