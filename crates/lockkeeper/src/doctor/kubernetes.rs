@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::report::Severity::{Note, Serious};
 use super::report::{Diagnosis, Findings, Guarantee, Trial, Verdict};
-use crate::backend::kubernetes::api::{ApiClient, StepTimeout};
+use crate::backend::kubernetes::api::{ApiClient, RequestOptions};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::lease::check_name;
 use crate::base::name::Name;
@@ -32,7 +32,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
     let (keeper, engine) = builder.build_on_kubernetes(config)?;
     let diagnosing = async move {
         let (api, mut out) = (&engine.client.api, Findings::default());
-        let version = api.server_version(StepTimeout::total(timeout)).await?;
+        let version = api.server_version(RequestOptions::within(timeout)).await?;
         let version = format!("Kubernetes {}", version.as_deref().unwrap_or("of an unknown version"));
         let trials = match name {
             Some(name) => run_trials(api, name.as_str(), timeout, &mut out).await,
@@ -49,14 +49,14 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
 }
 
 async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Findings) -> Vec<Trial> {
-    let timeout = || StepTimeout::total(timeout);
+    let options = || RequestOptions::within(timeout);
     let read_and_write = async {
-        api.get(name, timeout()).await?;
-        api.check_write(name, timeout()).await
+        api.get(name, options()).await?;
+        api.check_write(name, options()).await
     };
     let election = trial("election", "read the Lease, and wrote it as a dry run", read_and_write.await);
-    let watch = trial("watch", "started a watch", api.watch(name, timeout()).await.map(drop));
-    let list = trial("list", "listed the Leases", api.list_held("", timeout()).await.map(drop));
+    let watch = trial("watch", "started a watch", api.watch(name, options()).await.map(drop));
+    let list = trial("list", "listed the Leases", api.list_held("", options()).await.map(drop));
     match election.verdict {
         Verdict::Works => {}
         Verdict::Forbidden => out

@@ -36,13 +36,16 @@ const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
 /// The longest `Retry-After` that the client obeys, in seconds. The API server itself asks for less.
 const MAX_RETRY_AFTER_SECS: u64 = 60;
 
+/// For how long after an outage a denied request is retried.
+const STARTUP_TIME: Duration = Duration::from_secs(30);
+
 /// How much of a server's message an error quotes.
 const MAX_MESSAGE_CHARS: usize = 300;
 
 /// Carries requests to the API server.
 pub(crate) trait ApiTransport: fmt::Debug + Send + Sync {
     /// Sends a request once, and returns any reply that arrives within `timeout`. An error says whether it was sent.
-    fn send(&self, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>>;
+    fn send(&self, request: ApiRequest, traffic: ApiTraffic, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>>;
 
     /// This machine's wall clock, for the times in a Lease.
     fn unix_time(&self) -> Duration {
@@ -91,26 +94,48 @@ impl ApiReply {
     }
 }
 
-/// How long the requests of one step may take, each alone and all together.
+/// The classes of requests. Each has its own pause after the status 429.
+///
+/// A server that is starting rejects watches for many seconds, although it already serves reads and writes. If that
+/// paused all requests, it would end the terms of this keeper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ApiTraffic {
+    /// Renewals and releases, which must not wait behind other requests.
+    Leader,
+    Watch,
+    Other,
+}
+
+/// The class of the requests of one step, and how long they may take, each alone and all together.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StepTimeout {
+pub(crate) struct RequestOptions {
+    traffic: ApiTraffic,
     each: Duration,
     total: Duration,
     began: Instant,
 }
 
-impl StepTimeout {
-    pub(crate) fn total(total: Duration) -> Self {
-        let (each, began) = (total, Instant::now());
-        Self { each, total, began }
+impl RequestOptions {
+    /// Gives all requests together this time from now.
+    pub(crate) fn within(total: Duration) -> Self {
+        Self {
+            traffic: ApiTraffic::Other,
+            each: total,
+            total,
+            began: Instant::now(),
+        }
     }
 
-    pub(super) fn each_at_most(self, longest: Duration) -> Self {
-        let each = self.each.min(longest);
+    pub(super) fn each_within(self, timeout: Duration) -> Self {
+        let each = self.each.min(timeout);
         Self { each, ..self }
     }
 
-    fn for_next_request(self) -> Duration {
+    pub(super) const fn of(self, traffic: ApiTraffic) -> Self {
+        Self { traffic, ..self }
+    }
+
+    fn next_timeout(self) -> Duration {
         self.each.min(self.total.saturating_sub(self.began.elapsed()))
     }
 }
@@ -123,8 +148,10 @@ pub(crate) struct ApiClient {
     /// The server's address, for errors.
     server: String,
     namespace: String,
-    /// The end of the pause that the server has asked for with the status 429.
-    throttled_until: AtomicMoment,
+    /// The end of the pause that the server has asked for with the status 429, for each [`ApiTraffic`].
+    throttled_until: [AtomicMoment; 3],
+    /// Until when the server may be starting, because a request has just failed without a reply.
+    may_be_starting_until: AtomicMoment,
     pace: ReplyPace,
     round_trips: AtomicU64,
 }
@@ -136,7 +163,8 @@ impl ApiClient {
             clock,
             server: config.address(),
             namespace: config.namespace.clone(),
-            throttled_until: AtomicMoment::default(),
+            throttled_until: Default::default(),
+            may_be_starting_until: AtomicMoment::default(),
             pace: ReplyPace::new(),
             round_trips: AtomicU64::new(0),
         }
@@ -146,21 +174,25 @@ impl ApiClient {
         self.transport.unix_time()
     }
 
+    pub(super) fn now(&self) -> Moment {
+        Moment::of(&*self.clock)
+    }
+
     pub(super) fn round_trips(&self) -> u64 {
         self.round_trips.load(Ordering::Relaxed)
     }
 
-    /// The timeout of a step that no caller's timeout depends on, such as a renewal.
+    /// The options of a step that no caller's timeout depends on, such as a renewal.
     ///
     /// After a lost reply, a renewal needs three requests: a write that conflicts, a read, and another write. If they
     /// had to share the time for one, a slow server would end the term. So each gets `limit`, or more after a slow reply.
-    pub(super) fn background_timeout(&self, limit: Duration, lease: Duration) -> StepTimeout {
-        StepTimeout::total(Duration::MAX).each_at_most(self.pace.limit(limit, lease))
+    pub(super) fn in_background(&self, limit: Duration, lease: Duration) -> RequestOptions {
+        RequestOptions::within(Duration::MAX).each_within(self.pace.limit(limit, lease))
     }
 
     /// Returns the server's version, such as `v1.34.3`, or `None` if this account may not read it.
-    pub(crate) async fn server_version(&self, timeout: StepTimeout) -> Result<Option<String>, StepError> {
-        let reply = self.send(ApiRequest::Get("/version".to_owned()), timeout).await?;
+    pub(crate) async fn server_version(&self, options: RequestOptions) -> Result<Option<String>, StepError> {
+        let reply = self.send(ApiRequest::Get("/version".to_owned()), options).await?;
         match (reply.status, reply.json()["gitVersion"].as_str()) {
             (200, Some(version)) => Ok(Some(version.to_owned())),
             (403, _) => Ok(None),
@@ -169,8 +201,8 @@ impl ApiClient {
     }
 
     /// Reads a Lease, which includes every write that the server has confirmed. Returns `None` if it is missing.
-    pub(crate) async fn get(&self, name: &str, timeout: StepTimeout) -> Result<Option<LeaseObject>, StepError> {
-        let reply = self.send(ApiRequest::Get(self.path(&format!("/{name}"))), timeout).await?;
+    pub(crate) async fn get(&self, name: &str, options: RequestOptions) -> Result<Option<LeaseObject>, StepError> {
+        let reply = self.send(ApiRequest::Get(self.path(&format!("/{name}"))), options).await?;
         if reply.is_missing("leases") {
             return Ok(None);
         }
@@ -184,16 +216,16 @@ impl ApiClient {
         &self,
         name: &str,
         write: &LeaseWrite,
-        timeout: StepTimeout,
+        options: RequestOptions,
     ) -> Result<Option<LeaseObject>, StepError> {
-        self.put_with_query(name, "", write, timeout).await
+        self.put_with_query(name, "", write, options).await
     }
 
     /// Asks the server whether it would let this account create or update a Lease. Nothing is stored.
     #[cfg(feature = "doctor")]
-    pub(crate) async fn check_write(&self, name: &str, timeout: StepTimeout) -> Result<(), StepError> {
+    pub(crate) async fn check_write(&self, name: &str, options: RequestOptions) -> Result<(), StepError> {
         let write = LeaseWrite::creating(name, self.unix_time());
-        self.put_with_query(name, "?dryRun=All", &write, timeout).await.map(drop)
+        self.put_with_query(name, "?dryRun=All", &write, options).await.map(drop)
     }
 
     async fn put_with_query(
@@ -201,10 +233,10 @@ impl ApiClient {
         name: &str,
         query: &str,
         write: &LeaseWrite,
-        timeout: StepTimeout,
+        options: RequestOptions,
     ) -> Result<Option<LeaseObject>, StepError> {
         let request = ApiRequest::Put(self.path(&format!("/{name}{query}")), write.0.to_string());
-        let reply = self.send(request, timeout).await?;
+        let reply = self.send(request, options).await?;
         if reply.status == 409 {
             return Ok(None);
         }
@@ -220,11 +252,12 @@ impl ApiClient {
     pub(crate) async fn watch(
         &self,
         name: &str,
-        timeout: StepTimeout,
+        options: RequestOptions,
     ) -> Result<BoxStream<'static, Vec<u8>>, StepError> {
         let seconds = WATCH_DURATION.as_secs();
         let query = format!("?watch=1&fieldSelector=metadata.name%3D{name}&timeoutSeconds={seconds}");
-        let mut reply = self.send(ApiRequest::Watch(self.path(&query)), timeout).await?;
+        let request = ApiRequest::Watch(self.path(&query));
+        let mut reply = self.send(request, options.of(ApiTraffic::Watch)).await?;
         reply.chunks.take().ok_or_else(|| self.error(&reply, Effect::None))
     }
 
@@ -234,11 +267,11 @@ impl ApiClient {
     pub(crate) async fn list_held(
         &self,
         position: &str,
-        timeout: StepTimeout,
+        options: RequestOptions,
     ) -> Result<(Vec<String>, Option<String>), StepError> {
         let position = utf8_percent_encode(position, NON_ALPHANUMERIC);
         let query = format!("?limit={PAGE_SIZE}&continue={position}");
-        let reply = self.send(ApiRequest::Get(self.path(&query)), timeout).await?;
+        let reply = self.send(ApiRequest::Get(self.path(&query)), options).await?;
         let page = reply.json();
         if reply.status != 200 || page["kind"] != "LeaseList" {
             return Err(self.error(&reply, Effect::None));
@@ -255,27 +288,31 @@ impl ApiClient {
     }
 
     /// Sends a request, unless the step has no time left or the server has asked for a pause.
-    async fn send(&self, request: ApiRequest, timeout: StepTimeout) -> Result<ApiReply, StepError> {
-        if Moment::of(&*self.clock) < self.throttled_until.get() {
+    async fn send(&self, request: ApiRequest, options: RequestOptions) -> Result<ApiReply, StepError> {
+        let throttled_until = &self.throttled_until[options.traffic as usize];
+        if self.now() < throttled_until.get() {
             return Err(self.throttled());
         }
-        let time_left = timeout.for_next_request();
+        let time_left = options.next_timeout();
         if time_left.is_zero() {
-            return Err(StepError::none(Cause::no_reply("answer", &self.server, timeout.total)));
+            return Err(StepError::none(Cause::no_reply("answer", &self.server, options.total)));
         }
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let (is_write, sent) = (matches!(request, ApiRequest::Put(..)), Instant::now());
-        let reply = self.transport.send(request, time_left).await;
+        let reply = self.transport.send(request, options.traffic, time_left).await;
         self.pace.note(sent.elapsed());
         match reply {
             Ok(reply) if reply.status == 429 => {
                 let seconds = reply.retry_after.unwrap_or(DEFAULT_RETRY_AFTER_SECS);
                 let pause = Duration::from_secs(seconds.min(MAX_RETRY_AFTER_SECS));
-                self.throttled_until.raise(Moment::of(&*self.clock).plus(pause));
+                throttled_until.raise(self.now().plus(pause));
                 Err(self.throttled())
             }
-            Err(error) if !is_write => Err(StepError::none(error.cause)),
-            reply => reply,
+            Ok(reply) => Ok(reply),
+            Err(error) => {
+                self.may_be_starting_until.raise(self.now().plus(STARTUP_TIME));
+                Err(if is_write { error } else { StepError::none(error.cause) })
+            }
         }
     }
 
@@ -306,13 +343,16 @@ impl ApiClient {
             cause: Cause::Unreachable(detail),
             effect,
         };
+        // A starting server denies everything until it has loaded the accounts and the Roles.
+        let is_lasting = self.now() >= self.may_be_starting_until.get();
+        let denial = if is_lasting { Refusal::Permission } else { Refusal::NotReady };
         match status {
             401 => StepError::refused(
-                Refusal::Permission,
+                denial,
                 format!("{server} did not accept the token (HTTP 401); it is missing, invalid or expired"),
             ),
             403 => StepError::refused(
-                Refusal::Permission,
+                denial,
                 format!(
                     "{message}; check that the namespace \"{namespace}\" exists, and that a Role in it grants this \
                      account get, create and update on leases, and for listing also list"

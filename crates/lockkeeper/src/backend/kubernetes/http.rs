@@ -18,14 +18,14 @@ use hyper_util::rt::TokioIo;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::api::{ApiReply, ApiRequest, ApiTransport, MAX_REPLY_BYTES};
+use super::api::{ApiReply, ApiRequest, ApiTraffic, ApiTransport, MAX_REPLY_BYTES};
 use super::config::KubernetesConfig;
 use crate::base::{lock, task};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
-/// The most requests that wait for a reply at once, and so the most connections apart from those of watches.
+/// The most requests of one class that wait for a reply at once. Each needs a connection.
 const MAX_REQUESTS: usize = 16;
 
 /// The connections of one keeper. Its requests must run on the keeper's runtime.
@@ -33,17 +33,18 @@ const MAX_REQUESTS: usize = 16;
 pub(crate) struct HttpTransport {
     config: KubernetesConfig,
     idle: Mutex<Vec<SendRequest<String>>>,
-    slots: Semaphore,
+    /// One for each [`ApiTraffic`].
+    slots: [Semaphore; 3],
 }
 
 impl ApiTransport for HttpTransport {
-    fn send(&self, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
+    fn send(&self, request: ApiRequest, traffic: ApiTraffic, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
         Box::pin(async move {
             let mut effect = Effect::None;
-            let reply = tokio::time::timeout(timeout, self.exchange(request, &mut effect)).await;
+            let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
             let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("answer", self.config.address(), timeout)));
-            // The address may lead to several servers, of which one has failed. New connections can reach the others.
-            if !reply.as_ref().is_ok_and(|reply| reply.status < 500) {
+            // The address may lead to several servers, of which one is failing. New connections can reach the others.
+            if !reply.as_ref().is_ok_and(|reply| matches!(reply.status, 200 | 201 | 404 | 409)) {
                 lock(&self.idle).clear();
             }
             reply.map_err(|cause| StepError { cause, effect })
@@ -56,15 +57,15 @@ impl HttpTransport {
         Self {
             config,
             idle: Mutex::new(Vec::new()),
-            slots: Semaphore::const_new(MAX_REQUESTS),
+            slots: [const { Semaphore::const_new(MAX_REQUESTS) }; 3],
         }
     }
 
     /// Sends the request and reads its reply. Sets `effect` once the request may have left.
-    async fn exchange(&self, request: ApiRequest, effect: &mut Effect) -> Result<ApiReply, Cause> {
+    async fn exchange(&self, request: ApiRequest, traffic: ApiTraffic, effect: &mut Effect) -> Result<ApiReply, Cause> {
         let is_watch = matches!(request, ApiRequest::Watch(_));
         let request = self.with_headers(request).await?;
-        let _slot = self.slots.acquire().await;
+        let _slot = self.slots[traffic as usize].acquire().await;
         let mut connection = self.connection().await?;
         *effect = Effect::Possible;
         let response = connection.send_request(request).await;

@@ -32,11 +32,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
-use self::api::{ApiClient, ApiTransport, StepTimeout};
+use self::api::{ApiClient, ApiTraffic, ApiTransport, RequestOptions};
 use self::config::KubernetesConfig;
 use self::observations::LeaseObservations;
 use super::request_on;
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::Clock;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
@@ -121,7 +121,7 @@ impl Engine for KubernetesEngine {
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
         let (client, timeout) = (Arc::clone(&self.client), self.connect_timeout);
-        let version = async move { client.api.server_version(StepTimeout::total(timeout)).await };
+        let version = async move { client.api.server_version(RequestOptions::within(timeout)).await };
         Box::pin(async move {
             let version = request_on(&self.keeper, version).await;
             version.map(drop).map_err(|error| error.into_nameless_error("connecting"))
@@ -131,12 +131,12 @@ impl Engine for KubernetesEngine {
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         let client = Arc::clone(&self.client);
         let work = async move {
-            let timeout = match lane {
-                Lane::Foreground => StepTimeout::total(limit),
-                Lane::Background => client.api.background_timeout(limit, step.lease().min(DEFAULT_LEASE)),
+            let options = match lane {
+                Lane::Foreground => RequestOptions::within(limit),
+                Lane::Background => client.api.in_background(limit, step.lease().min(DEFAULT_LEASE)),
             };
-            let sent = client.now();
-            Ok(Answer::new(client.perform(&step, timeout).await?, sent, 0))
+            let sent = client.api.now();
+            Ok(Answer::new(client.perform(&step, options).await?, sent, 0))
         };
         Box::pin(async move { request_on(&self.keeper, work).await })
     }
@@ -144,7 +144,7 @@ impl Engine for KubernetesEngine {
     fn list<'a>(&'a self, cursor: Cursor, _: &'a Pattern, limit: Duration) -> Listing<'a> {
         let (client, position) = (Arc::clone(&self.client), cursor.position::<String>());
         request_on(&self.keeper, async move {
-            let (names, next) = client.api.list_held(&position, StepTimeout::total(limit)).await?;
+            let (names, next) = client.api.list_held(&position, RequestOptions::within(limit)).await?;
             Ok((names, next.map(Cursor::at)))
         })
     }
@@ -172,32 +172,29 @@ impl Engine for KubernetesEngine {
 }
 
 impl LeaseClient {
-    async fn perform(&self, step: &Step, timeout: StepTimeout) -> Result<Reply, StepError> {
+    async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
         let check = |name| validate(name, step.lease()).map_err(|error| StepError::none(Cause::Invalid(error.into())));
+        let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
             Step::Acquire(acquire) => {
                 check(&acquire.target.name)?;
-                Reply::Acquired(self.acquire(acquire, timeout).await?)
+                Reply::Acquired(self.acquire(acquire, options).await?)
             }
             Step::Renew(holds) => {
                 // A silent connection must fail early enough for the next renewal to fit into the lease.
-                let timeout = |hold: &Renew| timeout.each_at_most(Duration::from_millis(hold.longest) / 4);
-                Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, timeout(hold)))).await)
+                let options = |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / 4);
+                Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, options(hold)))).await)
             }
-            Step::Release(release) => Reply::Released(self.release(release, timeout).await?),
+            Step::Release(release) => Reply::Released(self.release(release, of_leader).await?),
             Step::ForceRelease(ForceRelease(target)) => {
-                Reply::ForceReleased(self.force_release(target.name.as_str(), timeout).await?)
+                Reply::ForceReleased(self.force_release(target.name.as_str(), options).await?)
             }
             Step::Inspect(Inspect(name)) => {
                 check(name)?;
-                Reply::Inspected(Box::new(self.inspect(name.as_str(), timeout).await?))
+                Reply::Inspected(Box::new(self.inspect(name.as_str(), options).await?))
             }
             Step::Operate(operation) => return Err(StepError::not_offered(&operation.target)),
         })
-    }
-
-    fn now(&self) -> Moment {
-        Moment::of(&*self.api.clock)
     }
 }
 

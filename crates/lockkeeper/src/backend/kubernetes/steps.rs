@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::LeaseClient;
-use super::api::StepTimeout;
+use super::api::RequestOptions;
 use super::lease::{LeaseObject, LeaseWrite};
 use super::observations::ObservedLease;
 use crate::base::kind::ObjectKind;
@@ -19,10 +19,10 @@ use crate::error::{Effect, Refusal};
 const MAX_CONFLICTS: usize = 4;
 
 impl LeaseClient {
-    pub(super) async fn acquire(&self, step: &Acquire, timeout: StepTimeout) -> Result<Acquired, StepError> {
+    pub(super) async fn acquire(&self, step: &Acquire, options: RequestOptions) -> Result<Acquired, StepError> {
         let name = step.target.name.as_str();
         for _ in 0..MAX_CONFLICTS {
-            let Some(observed) = self.read_or_create(name, timeout).await? else {
+            let Some(observed) = self.read_or_create(name, options).await? else {
                 continue;
             };
             let lease = &observed.lease;
@@ -30,14 +30,14 @@ impl LeaseClient {
                 // An earlier request has succeeded. The caller counts its deadline from the first one.
                 return Ok(Acquired::granted(term.get(), 1));
             }
-            let busy_for = observed.busy_for(self.now());
+            let busy_for = observed.busy_for(self.api.now());
             if busy_for != Some(Duration::ZERO) {
                 return Ok(Acquired::Busy(Busy::until(busy_for.map(whole_milliseconds))));
             }
             let grant = lease.granted(step, self.process.as_ref(), self.api.unix_time());
             // Until it is answered, the request can run for as long as the Lease has this version.
-            let request = step.requests.acquiring(self.now(), lease.version)?;
-            match self.write(name, &grant, timeout).await {
+            let request = step.requests.acquiring(self.api.now(), lease.version)?;
+            match self.write(name, &grant, options).await {
                 Ok(Some(_)) => {
                     request.answered();
                     return Ok(Acquired::granted(lease.version, 1));
@@ -54,21 +54,21 @@ impl LeaseClient {
         Err(too_many_conflicts(name))
     }
 
-    pub(super) async fn renew(&self, hold: &Renew, timeout: StepTimeout) -> Result<Renewed, StepError> {
+    pub(super) async fn renew(&self, hold: &Renew, options: RequestOptions) -> Result<Renewed, StepError> {
         let name = hold.target.name.as_str();
         let renewal = |observed: &ObservedLease| {
             // The holder may have extended the term, and a renewal must not shorten it.
-            let time_left = observed.time_left(self.now()).unwrap_or_default();
+            let time_left = observed.time_left(self.api.now()).unwrap_or_default();
             let duration = Duration::from_millis(hold.lease).max(time_left);
             let lease = &observed.lease;
             (lease.is_held_by(&hold.owner)).then(|| lease.renewed(duration, self.api.unix_time()))
         };
-        let replaced = self.update(name, Some(&hold.owner), timeout, renewal).await?;
+        let replaced = self.update(name, Some(&hold.owner), options, renewal).await?;
         Ok(replaced.map_or(Renewed::Gone, |_| Renewed::Held))
     }
 
     /// Ends the owner's term, and makes sure that no unanswered acquire of that owner can start one later.
-    pub(super) async fn release(&self, step: &Release, timeout: StepTimeout) -> Result<Released, StepError> {
+    pub(super) async fn release(&self, step: &Release, options: RequestOptions) -> Result<Released, StepError> {
         // Taken before the read. An acquire that is answered in between may have run after that read.
         let open_version = step.unanswered.as_ref().map(|requests| requests.open_until());
         let release = |ObservedLease { lease, .. }: &ObservedLease| {
@@ -78,24 +78,24 @@ impl LeaseClient {
             (open_version == Some(lease.version)).then(|| lease.touched())
         };
         let name = step.target.name.as_str();
-        let replaced = self.update(name, Some(&step.owner), timeout, release).await?;
+        let replaced = self.update(name, Some(&step.owner), options, release).await?;
         let was_held = replaced.is_some_and(|lease| lease.is_held_by(&step.owner));
         Ok(Released::of(was_held.then_some(0)))
     }
 
     /// Removes any holder. Returns whether there was one.
-    pub(super) async fn force_release(&self, name: &str, timeout: StepTimeout) -> Result<bool, StepError> {
+    pub(super) async fn force_release(&self, name: &str, options: RequestOptions) -> Result<bool, StepError> {
         let release =
             |ObservedLease { lease, .. }: &ObservedLease| lease.holder().map(|_| lease.released(self.api.unix_time()));
-        Ok(self.update(name, None, timeout, release).await?.is_some())
+        Ok(self.update(name, None, options, release).await?.is_some())
     }
 
     /// Describes the leader. A Lease that is free, or that this process has seen expire, is reported like a missing one.
-    pub(super) async fn inspect(&self, name: &str, timeout: StepTimeout) -> Result<Inspection, StepError> {
-        let Some(observed) = self.read(name, timeout).await? else {
+    pub(super) async fn inspect(&self, name: &str, options: RequestOptions) -> Result<Inspection, StepError> {
+        let Some(observed) = self.read(name, options).await? else {
             return Ok(Inspection::default());
         };
-        let (lease, time_left) = (&observed.lease, observed.time_left(self.now()));
+        let (lease, time_left) = (&observed.lease, observed.time_left(self.api.now()));
         let Some(owner) = lease.owner().filter(|_| time_left != Some(Duration::ZERO)) else {
             return Ok(Inspection::default());
         };
@@ -119,20 +119,20 @@ impl LeaseClient {
         &self,
         name: &str,
         likely_holder: Option<&Owner>,
-        timeout: StepTimeout,
+        options: RequestOptions,
         change: impl Fn(&ObservedLease) -> Option<LeaseWrite>,
     ) -> Result<Option<LeaseObject>, StepError> {
         let mut known = self.observations.latest(name);
         known = known.filter(|known| likely_holder.is_some_and(|owner| known.lease.is_held_by(owner)));
         for _ in 0..MAX_CONFLICTS {
             let current = match known.take() {
-                None => self.read(name, timeout).await?,
+                None => self.read(name, options).await?,
                 known => known,
             };
             let Some((write, current)) = current.as_ref().and_then(&change).zip(current) else {
                 return Ok(None);
             };
-            if self.write(name, &write, timeout).await?.is_some() {
+            if self.write(name, &write, options).await?.is_some() {
                 return Ok(Some(current.lease));
             }
         }
@@ -140,20 +140,20 @@ impl LeaseClient {
     }
 
     /// Returns `None` if another client has created the Lease in between.
-    async fn read_or_create(&self, name: &str, timeout: StepTimeout) -> Result<Option<ObservedLease>, StepError> {
-        if let Some(observed) = self.read(name, timeout).await? {
+    async fn read_or_create(&self, name: &str, options: RequestOptions) -> Result<Option<ObservedLease>, StepError> {
+        if let Some(observed) = self.read(name, options).await? {
             return Ok(Some(observed));
         }
         let empty = LeaseWrite::creating(name, self.api.unix_time());
         // This write grants nothing, so the caller has nothing to undo even if its outcome is unknown.
-        let created = self.write(name, &empty, timeout).await;
+        let created = self.write(name, &empty, options).await;
         created.map_err(|error| StepError::none(error.cause))
     }
 
     /// Returns `None` if the Lease is missing.
-    async fn read(&self, name: &str, timeout: StepTimeout) -> Result<Option<ObservedLease>, StepError> {
+    async fn read(&self, name: &str, options: RequestOptions) -> Result<Option<ObservedLease>, StepError> {
         let version_at_send = self.observations.version(name);
-        let lease = self.api.get(name, timeout).await?;
+        let lease = self.api.get(name, options).await?;
         Ok(lease.map(|lease| self.observe(name, lease, version_at_send)))
     }
 
@@ -162,16 +162,16 @@ impl LeaseClient {
         &self,
         name: &str,
         write: &LeaseWrite,
-        timeout: StepTimeout,
+        options: RequestOptions,
     ) -> Result<Option<ObservedLease>, StepError> {
         let version_at_send = self.observations.version(name);
-        let lease = self.api.put(name, write, timeout).await?;
+        let lease = self.api.put(name, write, options).await?;
         Ok(lease.map(|lease| self.observe(name, lease, version_at_send)))
     }
 
     /// Records a Lease from a reply or a watch event, and wakes this process's waiters if its holder has changed.
     pub(super) fn observe(&self, name: &str, lease: LeaseObject, version_at_send: Option<u64>) -> ObservedLease {
-        let (observed, has_new_holder) = self.observations.record(name, lease, version_at_send, self.now());
+        let (observed, has_new_holder) = self.observations.record(name, lease, version_at_send, self.api.now());
         if has_new_holder && let Some(channel) = self.signals.get(name) {
             channel.signal();
         }

@@ -45,8 +45,8 @@ impl LeaseClient {
     /// Applies the events of one watch. Returns when it ends, or sends anything but a change of the Lease.
     async fn watch(&self, channel: &Channel, response_timeout: Duration) -> Result<(), StepError> {
         let name = &**channel.name();
-        let timeout = self.api.background_timeout(response_timeout, DEFAULT_LEASE);
-        let mut chunks = self.api.watch(name, timeout).await?;
+        let options = self.api.in_background(response_timeout, DEFAULT_LEASE);
+        let mut chunks = self.api.watch(name, options).await?;
         channel.set_live(true);
         // Each event is one line of JSON, which may arrive in several chunks.
         let mut buffer = Vec::new();

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use self::server::{LeaseServer, Watcher, target_of};
 use super::{Call, CallKind, Link};
 use crate::backend::kubernetes::KubernetesEngine;
-use crate::backend::kubernetes::api::{ApiReply, ApiRequest, ApiTransport};
+use crate::backend::kubernetes::api::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::base::lock;
 use crate::engine::StepError;
@@ -132,7 +132,7 @@ struct ModelTransport {
 }
 
 impl ApiTransport for ModelTransport {
-    fn send(&self, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
+    fn send(&self, request: ApiRequest, _: ApiTraffic, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
         let (kind, name) = target_of(&request);
         let mut call = Call::new(kind, NODE);
         call.names.push(name.to_owned());

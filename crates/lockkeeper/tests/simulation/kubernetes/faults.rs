@@ -174,6 +174,40 @@ async fn no_request_is_sent_before_retry_after() {
     assert_eq!(leader.term(), term);
 }
 
+#[test(paused, model = [CallKind::Watch, CallKind::Read])]
+async fn a_pause_for_other_requests_does_not_stop_the_renewals(kind: CallKind) {
+    let cluster = Cluster::new();
+    let (_, election) = cluster.election();
+    let leadership = election.campaign().await.unwrap();
+    cluster.model.reply_with(kind, 429, Some(30), "");
+    let _second_candidate = election.stand().unwrap();
+    sleep(3 * LEASE).await;
+    assert_eq!(leadership.state(), HoldState::Held);
+}
+
+#[test(paused)]
+async fn a_server_that_denies_requests_while_it_starts_is_waited_for() {
+    let cluster = Cluster::new();
+    let (_, election) = cluster.election();
+    let leadership = election.campaign().await.unwrap();
+    cluster.network.stop(0);
+    drop(leadership);
+    let campaign = spawn(async move { (election.campaign().await, election) });
+    sleep(secs(2)).await;
+    for kind in [CallKind::Read, CallKind::Commit] {
+        cluster.model.reply_with(kind, 403, None, "");
+    }
+    cluster.network.start(0);
+    sleep(secs(3)).await;
+    cluster.model.reply_normally();
+    let (leadership, election) = soon("the next term", campaign).await.unwrap();
+    leadership.unwrap().unlock().await.unwrap();
+
+    sleep(LEASE).await;
+    cluster.model.reply_with(CallKind::Read, 403, None, "");
+    assert!(!election.campaign().await.unwrap_err().is_retryable());
+}
+
 #[test(paused)]
 async fn an_overloaded_server_is_reported_as_such() {
     let cluster = Cluster::new();

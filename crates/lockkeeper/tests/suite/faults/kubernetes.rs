@@ -145,7 +145,9 @@ async fn a_leader_whose_network_is_silent_steps_down_first() {
 #[test(timed)]
 async fn a_term_survives_a_restart_and_a_frozen_etcd() {
     let cluster = KubernetesCluster::start(1).await;
-    let url = cluster.url(&cluster.fresh_namespace());
+    let namespace = cluster.fresh_namespace();
+    let token = cluster.account(&namespace, "app", &ELECT, &[]).await;
+    let url = cluster.url_of(cluster.address(), &namespace, &token);
     let (first, second) = (Keeper::connect(&url).await.unwrap(), Keeper::connect(&url).await.unwrap());
     // Only the extensions below write, so the test does not depend on how long the server takes to start.
     let lease = Duration::from_secs(300);

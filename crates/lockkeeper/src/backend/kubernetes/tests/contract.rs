@@ -10,7 +10,7 @@ use lockkeeper_testkit::KubernetesCluster;
 use serde_json::{Value, json};
 
 use super::lease::sample_names;
-use crate::backend::kubernetes::api::{ApiReply, ApiRequest, ApiTransport};
+use crate::backend::kubernetes::api::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::http::HttpTransport;
 use crate::backend::kubernetes::lease::LeaseWrite;
@@ -53,7 +53,7 @@ impl Subject {
     }
 
     async fn send(&self, request: ApiRequest) -> ApiReply {
-        self.transport.send(request, TIMEOUT).await.unwrap()
+        self.transport.send(request, ApiTraffic::Other, TIMEOUT).await.unwrap()
     }
 
     async fn get(&self, rest: &str) -> (u16, Value) {

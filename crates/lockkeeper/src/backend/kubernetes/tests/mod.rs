@@ -2,4 +2,5 @@
 
 mod config;
 mod contract;
+mod http;
 mod lease;
