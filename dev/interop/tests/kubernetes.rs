@@ -27,7 +27,12 @@ fn peer(library: &str, server: SocketAddr, namespace: &str, lease: Duration) -> 
         _ => Command::new(format!("{folder}/rust/target/debug/driver")),
     };
     command.args((library != "client-go").then_some(library));
-    command.args([&format!("http://{server}"), namespace, NAME, &lease.as_secs().to_string()]);
+    command.args([
+        &format!("http://{server}"),
+        namespace,
+        NAME,
+        &lease.as_secs().to_string(),
+    ]);
     command.stderr(Stdio::null());
     Process::from_command(command).expect("dev/interop/test --kubernetes builds the driver")
 }
@@ -162,14 +167,16 @@ async fn count_requests(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let result = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
     let requests = Arc::clone(&result.1);
-    let forward = async move |mut client: TcpStream, requests: Arc<AtomicUsize>| {
+    let forward = move |mut client: TcpStream, requests: Arc<AtomicUsize>| async move {
         let mut upstream = TcpStream::connect(server).await?;
         client.set_nodelay(true).and(upstream.set_nodelay(true))?;
         let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), upstream.split());
         let counting = async {
             let mut chunk = Vec::with_capacity(1 << 16);
             while from_client.read_buf(&mut chunk).await? > 0 {
-                let starts_request = [&b"GET /"[..], b"PUT /", b"POST /"].iter().any(|start| chunk.starts_with(start));
+                let starts_request = [&b"GET /"[..], b"PUT /", b"POST /"]
+                    .iter()
+                    .any(|start| chunk.starts_with(start));
                 requests.fetch_add(starts_request.into(), Ordering::Relaxed);
                 to_server.write_all(&chunk).await?;
                 chunk.clear();
@@ -207,7 +214,12 @@ async fn measure(library: &str) -> [f64; 4] {
     settle().await;
     second.relay.hold();
     let after_crash = third.leads().await;
-    [of_leader, of_standby, after_resignation.as_secs_f64(), after_crash.as_secs_f64()]
+    [
+        of_leader,
+        of_standby,
+        after_resignation.as_secs_f64(),
+        after_crash.as_secs_f64(),
+    ]
 }
 
 #[tokio::test]

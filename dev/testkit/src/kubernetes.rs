@@ -219,6 +219,7 @@ impl KubernetesCluster {
     /// # Panics
     ///
     /// If it does not succeed.
+    #[expect(clippy::must_use_candidate, reason = "most callers need only the effect")]
     pub fn request(&self, method: &str, path: &str, body: &Value) -> Value {
         let (status, reply) = self.request_to(0, method, path, body).expect("the server replies");
         assert!(status < 300, "{method} {path}: {reply}");
@@ -228,10 +229,15 @@ impl KubernetesCluster {
     fn request_to(&self, index: usize, method: &str, path: &str, body: &Value) -> io::Result<(u16, Value)> {
         let mut stream = TcpStream::connect(self.servers[index].proxy_address)?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
         let format = if method == "PATCH" { "merge-patch+json" } else { "json" };
         let headers = format!("Content-Type: application/{format}\r\nContent-Length: {}", body.len());
-        stream.write_all(format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+        stream
+            .write_all(format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n\r\n{body}").as_bytes())?;
         let mut reply = String::new();
         stream.read_to_string(&mut reply)?;
         let (head, body) = reply.split_once("\r\n\r\n").unwrap_or_default();
@@ -240,6 +246,7 @@ impl KubernetesCluster {
     }
 
     /// Like [`request`](Self::request), for one Lease.
+    #[expect(clippy::must_use_candidate, reason = "most callers need only the effect")]
     pub fn request_lease(&self, method: &str, namespace: &str, name: &str, body: &Value) -> Value {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}");
         self.request(method, &path, body)
@@ -277,7 +284,8 @@ impl KubernetesCluster {
             "subjects": [{ "kind": "ServiceAccount", "name": account }],
         });
         self.request("POST", &format!("{rbac}/rolebindings"), &binding);
-        self.token_of(namespace, account, verbs[0], names.first().unwrap_or(&"")).await
+        self.token_of(namespace, account, verbs[0], names.first().unwrap_or(&""))
+            .await
     }
 
     /// Returns a new token of a service account, once the server lets that account use `verb` on the Lease `name`.

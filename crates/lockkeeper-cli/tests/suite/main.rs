@@ -5,7 +5,13 @@ extern crate lockkeeper_testkit;
 extern crate lockkeeper_testkit_core as core;
 
 mod commands;
-#[cfg(all(feature = "console", feature = "etcd", feature = "kubernetes", feature = "postgres", feature = "zookeeper"))]
+#[cfg(all(
+    feature = "console",
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "postgres",
+    feature = "zookeeper"
+))]
 mod consensus;
 #[cfg(feature = "console")]
 mod console;

@@ -54,9 +54,17 @@ async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Fi
         api.get(name, options()).await?;
         api.check_write(name, options()).await
     };
-    let election = trial("election", "read the Lease, and wrote it as a dry run", read_and_write.await);
+    let election = trial(
+        "election",
+        "read the Lease, and wrote it as a dry run",
+        read_and_write.await,
+    );
     let watch = trial("watch", "started a watch", api.watch(name, options()).await.map(drop));
-    let list = trial("list", "listed the Leases", api.list_held("", options()).await.map(drop));
+    let list = trial(
+        "list",
+        "listed the Leases",
+        api.list_held("", options()).await.map(drop),
+    );
     match election.verdict {
         Verdict::Works => {}
         Verdict::Forbidden => out

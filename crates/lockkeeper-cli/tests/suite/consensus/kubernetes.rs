@@ -31,8 +31,14 @@ async fn the_guides_manifest_elects_one_leader() {
     let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments/janitor");
     let pod = cluster.request("GET", &path, &Value::Null)["spec"]["template"]["spec"].take();
     let container = &pod["containers"][0];
-    assert_eq!(container["env"], json!([{ "name": "LOCKKEEPER_URL", "value": "kubernetes://" }]));
-    assert_eq!(container["command"], json!(["lockkeeper", "elect", "janitor", "--", "./serve"]));
+    assert_eq!(
+        container["env"],
+        json!([{ "name": "LOCKKEEPER_URL", "value": "kubernetes://" }])
+    );
+    assert_eq!(
+        container["command"],
+        json!(["lockkeeper", "elect", "janitor", "--", "./serve"])
+    );
     let account = pod["serviceAccountName"].as_str().unwrap();
     let account_token = cluster.token_of(&namespace, account, "get", "janitor").await;
     let url = cluster.url_of(cluster.address(), &namespace, &account_token);
@@ -45,7 +51,10 @@ async fn the_guides_manifest_elects_one_leader() {
     let found = show(&url, "janitor");
     let process = &found["holders"][0]["process"];
     assert_eq!((&found["token"], &process["pid"]), (&term.into(), &first.pid().into()));
-    let listed = cluster.kubectl().args(["get", "lease", "--namespace", &namespace]).output();
+    let listed = cluster
+        .kubectl()
+        .args(["get", "lease", "--namespace", &namespace])
+        .output();
     assert_contains(&text(&listed.unwrap().stdout), process["host"].as_str().unwrap());
 
     first.terminate();
@@ -59,7 +68,12 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
     let namespace = cluster.fresh_namespace();
     let url = format!("kubernetes+http://{}/{namespace}", cluster.proxy_address());
     let spec = json!({ "holderIdentity": "pod-7_go", "leaseDurationSeconds": 3_600 });
-    cluster.request_lease("PUT", &namespace, "janitor", &json!({ "metadata": { "name": "janitor" }, "spec": spec }));
+    cluster.request_lease(
+        "PUT",
+        &namespace,
+        "janitor",
+        &json!({ "metadata": { "name": "janitor" }, "spec": spec }),
+    );
 
     assert_contains(&expect(0, &url, "show janitor"), "pod-7_go");
     assert_contains(&expect(0, &url, "ls"), "janitor");
@@ -100,7 +114,16 @@ async fn a_killed_or_frozen_leader_is_replaced_after_its_command_has_ended() {
     let url = cluster.url(&cluster.fresh_namespace());
     let candidate = || {
         let mut command = lockkeeper(&url);
-        command.args(["elect", "--lease", "3s", "janitor", "--", "sh", "-c", "echo started $$; exec cat"]);
+        command.args([
+            "elect",
+            "--lease",
+            "3s",
+            "janitor",
+            "--",
+            "sh",
+            "-c",
+            "echo started $$; exec cat",
+        ]);
         Process::from_command(command).unwrap()
     };
     let is_running = |pid: u64| {

@@ -45,7 +45,12 @@ const MAX_MESSAGE_CHARS: usize = 300;
 /// Carries requests to the API server.
 pub(crate) trait ApiTransport: fmt::Debug + Send + Sync {
     /// Sends a request once, and returns any reply that arrives within `timeout`. An error says whether it was sent.
-    fn send(&self, request: ApiRequest, traffic: ApiTraffic, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>>;
+    fn send(
+        &self,
+        request: ApiRequest,
+        traffic: ApiTraffic,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ApiReply, StepError>>;
 
     /// This machine's wall clock, for the times in a Lease.
     fn unix_time(&self) -> Duration {
@@ -202,7 +207,9 @@ impl ApiClient {
 
     /// Reads a Lease, which includes every write that the server has confirmed. Returns `None` if it is missing.
     pub(crate) async fn get(&self, name: &str, options: RequestOptions) -> Result<Option<LeaseObject>, StepError> {
-        let reply = self.send(ApiRequest::Get(self.path(&format!("/{name}"))), options).await?;
+        let reply = self
+            .send(ApiRequest::Get(self.path(&format!("/{name}"))), options)
+            .await?;
         if reply.is_missing("leases") {
             return Ok(None);
         }
@@ -225,7 +232,9 @@ impl ApiClient {
     #[cfg(feature = "doctor")]
     pub(crate) async fn check_write(&self, name: &str, options: RequestOptions) -> Result<(), StepError> {
         let write = LeaseWrite::creating(name, self.unix_time());
-        self.put_with_query(name, "?dryRun=All", &write, options).await.map(drop)
+        self.put_with_query(name, "?dryRun=All", &write, options)
+            .await
+            .map(drop)
     }
 
     async fn put_with_query(
@@ -242,7 +251,10 @@ impl ApiClient {
         }
         let stored = self.lease_in(&reply, name, Effect::Possible)?;
         if !write.is_stored_in(&stored) {
-            let detail = format!("{} changed the holder or the duration of the written Lease", self.server);
+            let detail = format!(
+                "{} changed the holder or the duration of the written Lease",
+                self.server
+            );
             return Err(StepError::possible(Cause::Unreachable(detail)));
         }
         Ok(Some(stored))
@@ -284,7 +296,10 @@ impl ApiClient {
     }
 
     fn path(&self, rest: &str) -> String {
-        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}", self.namespace)
+        format!(
+            "/apis/coordination.k8s.io/v1/namespaces/{}/leases{rest}",
+            self.namespace
+        )
     }
 
     /// Sends a request, unless the step has no time left or the server has asked for a pause.
@@ -345,7 +360,11 @@ impl ApiClient {
         };
         // A starting server denies everything until it has loaded the accounts and the Roles.
         let is_lasting = self.now() >= self.may_be_starting_until.get();
-        let denial = if is_lasting { Refusal::Permission } else { Refusal::NotReady };
+        let denial = if is_lasting {
+            Refusal::Permission
+        } else {
+            Refusal::NotReady
+        };
         match status {
             401 => StepError::refused(
                 denial,
@@ -362,9 +381,14 @@ impl ApiClient {
                 Refusal::Other,
                 format!("the namespace \"{namespace}\" does not exist; create it, or correct the URL"),
             ),
-            200..300 => unanswered(format!("{server} sent a malformed reply; is it a Kubernetes API server?")),
+            200..300 => unanswered(format!(
+                "{server} sent a malformed reply; is it a Kubernetes API server?"
+            )),
             408 | 500.. => unanswered(format!("{server} failed with HTTP {status}: {message}")),
-            _ => StepError::refused(Refusal::Other, format!("{server} replied with HTTP {status}: {message}")),
+            _ => StepError::refused(
+                Refusal::Other,
+                format!("{server} replied with HTTP {status}: {message}"),
+            ),
         }
     }
 }

@@ -32,7 +32,9 @@ pub(crate) struct PodEnvironment {
 impl PodEnvironment {
     /// Returns `None` outside a pod.
     fn current() -> Option<Self> {
-        let host = env::var("KUBERNETES_SERVICE_HOST").ok().filter(|host| !host.is_empty())?;
+        let host = env::var("KUBERNETES_SERVICE_HOST")
+            .ok()
+            .filter(|host| !host.is_empty())?;
         let port = env::var("KUBERNETES_SERVICE_PORT").ok()?.parse().ok()?;
         Some(Self {
             server: (host, port),
@@ -90,7 +92,9 @@ impl KubernetesConfig {
         }
         let login = url.login()?;
         if login.user.is_some() {
-            return Err(invalid("Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE"));
+            return Err(invalid(
+                "Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE",
+            ));
         }
         Ok(Self {
             server,

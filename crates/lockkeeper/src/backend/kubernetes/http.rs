@@ -38,13 +38,21 @@ pub(crate) struct HttpTransport {
 }
 
 impl ApiTransport for HttpTransport {
-    fn send(&self, request: ApiRequest, traffic: ApiTraffic, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
+    fn send(
+        &self,
+        request: ApiRequest,
+        traffic: ApiTraffic,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ApiReply, StepError>> {
         Box::pin(async move {
             let mut effect = Effect::None;
             let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
             let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("answer", self.config.address(), timeout)));
             // The address may lead to several servers, of which one is failing. New connections can reach the others.
-            if !reply.as_ref().is_ok_and(|reply| matches!(reply.status, 200 | 201 | 404 | 409)) {
+            if !reply
+                .as_ref()
+                .is_ok_and(|reply| matches!(reply.status, 200 | 201 | 404 | 409))
+            {
                 lock(&self.idle).clear();
             }
             reply.map_err(|cause| StepError { cause, effect })

@@ -144,7 +144,9 @@ impl LeaseObject {
         let transitions = self.json["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
         let spec = write.spec();
         // `kubectl get lease` shows this field, and in a pod the host name is the name of the pod.
-        spec["holderIdentity"] = process.map_or(owner.to_owned(), |own| format!("{}_{owner}", own.host)).into();
+        spec["holderIdentity"] = process
+            .map_or(owner.to_owned(), |own| format!("{}_{owner}", own.host))
+            .into();
         spec["leaseDurationSeconds"] = whole_seconds(Duration::from_millis(step.lease));
         spec["acquireTime"] = timestamp(now);
         spec["renewTime"] = timestamp(now);

@@ -124,7 +124,9 @@ impl Engine for KubernetesEngine {
         let version = async move { client.api.server_version(RequestOptions::within(timeout)).await };
         Box::pin(async move {
             let version = request_on(&self.keeper, version).await;
-            version.map(drop).map_err(|error| error.into_nameless_error("connecting"))
+            version
+                .map(drop)
+                .map_err(|error| error.into_nameless_error("connecting"))
         })
     }
 

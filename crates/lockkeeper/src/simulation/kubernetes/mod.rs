@@ -132,7 +132,12 @@ struct ModelTransport {
 }
 
 impl ApiTransport for ModelTransport {
-    fn send(&self, request: ApiRequest, _: ApiTraffic, timeout: Duration) -> BoxFuture<'_, Result<ApiReply, StepError>> {
+    fn send(
+        &self,
+        request: ApiRequest,
+        _: ApiTraffic,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ApiReply, StepError>> {
         let (kind, name) = target_of(&request);
         let mut call = Call::new(kind, NODE);
         call.names.push(name.to_owned());

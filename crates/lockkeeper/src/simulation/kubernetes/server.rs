@@ -81,7 +81,10 @@ impl LeaseServer {
         if !sent_uid.is_null() && sent_uid != stored_uid || !stored.is_null() && !is_current {
             return failure(409);
         }
-        if spec["leaseDurationSeconds"].as_i64().is_some_and(|seconds| seconds <= 0) {
+        if spec["leaseDurationSeconds"]
+            .as_i64()
+            .is_some_and(|seconds| seconds <= 0)
+        {
             return failure(422);
         }
         if stored.is_null() {

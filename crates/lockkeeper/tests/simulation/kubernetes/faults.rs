@@ -77,10 +77,14 @@ async fn a_cancelled_acquire_that_overtakes_its_revocation_is_released() {
     slow_read.fired().await;
     held.release();
     sleep(secs(1)).await;
-    assert!(cluster.spec()["leaseTransitions"] == 1 && cluster.is_free(), "{}", cluster.spec());
+    assert!(
+        cluster.spec()["leaseTransitions"] == 1 && cluster.is_free(),
+        "{}",
+        cluster.spec()
+    );
 }
 
-#[test(paused, model = [500, 504, 200])]
+#[test(paused, model = [500_u16, 504, 200])]
 async fn a_write_with_an_unclear_reply_is_revoked(status: u16) {
     let cluster = Cluster::new();
     let (_, election) = cluster.election();
@@ -90,7 +94,11 @@ async fn a_write_with_an_unclear_reply_is_revoked(status: u16) {
     cluster.model.reply_normally();
     sleep(secs(5)).await;
     cluster.model.run_intercepted();
-    assert!(cluster.spec()["leaseTransitions"] == 1 && cluster.is_free(), "{}", cluster.spec());
+    assert!(
+        cluster.spec()["leaseTransitions"] == 1 && cluster.is_free(),
+        "{}",
+        cluster.spec()
+    );
 }
 
 #[test(paused)]
@@ -164,12 +172,17 @@ async fn no_request_is_sent_before_retry_after() {
     let (link, leader) = cluster.leader().await;
     let term = leader.term();
     cluster.network.clear_log();
-    cluster.model.reply_with(CallKind::Commit, 429, Some(4), "Too many requests");
+    cluster
+        .model
+        .reply_with(CallKind::Commit, 429, Some(4), "Too many requests");
     sleep(secs(20)).await;
     cluster.model.reply_normally();
     sleep(secs(5)).await;
     let sent = Vec::from_iter(link.log().iter().map(|call| call.at));
-    assert!(sent.len() == 4 && sent.is_sorted_by(|one, next| *one + secs(4) <= *next), "{sent:?}");
+    assert!(
+        sent.len() == 4 && sent.is_sorted_by(|one, next| *one + secs(4) <= *next),
+        "{sent:?}"
+    );
     sleep(LEASE).await;
     assert_eq!(leader.term(), term);
 }

@@ -73,7 +73,10 @@ async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
         let (link, election) = cluster.election();
         cluster.model.reply_with(CallKind::Read, status, None, body);
         let error = election.try_campaign().await.unwrap_err();
-        assert!(error.to_string().contains(message) && error.effect() == Effect::None, "{error}");
+        assert!(
+            error.to_string().contains(message) && error.effect() == Effect::None,
+            "{error}"
+        );
         assert!(election.leader().await.is_err() && link.count(&writes()) == 0);
     }
 }

@@ -43,7 +43,10 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
     election.campaign().await.unwrap().unlock().await.unwrap();
     write_foreign_holder(&cluster, duration, 0);
     let waited = election.clone().max_wait(secs(3_000)).campaign().await;
-    assert!(matches!(waited, Err(Error::TimedOut { was_busy: true, .. })), "{waited:?}");
+    assert!(
+        matches!(waited, Err(Error::TimedOut { was_busy: true, .. })),
+        "{waited:?}"
+    );
     assert_eq!(keeper.force_unlock_holder(NAME, "pod-7_go").await, Ok(true));
     drop(election.try_campaign().await.unwrap());
 }
@@ -116,5 +119,8 @@ async fn the_holder_names_the_host_unless_that_is_turned_off(is_recorded: bool) 
     let holder = keeper.inspect(NAME).await.unwrap().holders.remove(0);
     let host = holder.process.map(|process| process.host + "_");
     assert_eq!((host.is_some(), &*holder.owner), (is_recorded, leadership.owner()));
-    assert_eq!(cluster.spec()["holderIdentity"], host.unwrap_or_default() + &holder.owner);
+    assert_eq!(
+        cluster.spec()["holderIdentity"],
+        host.unwrap_or_default() + &holder.owner
+    );
 }

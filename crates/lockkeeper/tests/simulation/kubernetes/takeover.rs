@@ -44,8 +44,15 @@ async fn a_quiet_election_needs_few_requests(may_watch: bool) {
     sleep(secs(60 * MINUTES as u64)).await;
     assert_eq!([leader.count(&writes()), leader.count(&reads())], [6 * MINUTES, 0]);
     let counts = [writes(), reads(), Matcher::kind(CallKind::Watch)].map(|calls| standby.count(&calls));
-    let most = if may_watch { [0, 3 * MINUTES, 4] } else { [0, 60 * MINUTES, 4 * MINUTES] };
-    assert!(counts.iter().zip(most).all(|(count, most)| *count <= most), "{counts:?}");
+    let most = if may_watch {
+        [0, 3 * MINUTES, 4]
+    } else {
+        [0, 60 * MINUTES, 4 * MINUTES]
+    };
+    assert!(
+        counts.iter().zip(most).all(|(count, most)| *count <= most),
+        "{counts:?}"
+    );
 }
 
 #[test(paused)]
@@ -86,7 +93,10 @@ async fn an_observer_reports_a_crash_and_writes_nothing(may_watch: bool) {
     assert_eq!(observation.changed().await.unwrap().unwrap().term, leader.term());
     link.crash();
     let (change, took) = timed(observation.changed()).await;
-    assert!(change == Ok(None) && (LEASE..LEASE + secs(1)).contains(&took), "{took:?}");
+    assert!(
+        change == Ok(None) && (LEASE..LEASE + secs(1)).contains(&took),
+        "{took:?}"
+    );
     assert_eq!(observer.count(&writes()), 0);
 }
 
@@ -102,5 +112,9 @@ async fn a_renewal_does_not_shorten_an_extended_term() {
     link.crash();
     let (_, election) = cluster.election();
     let _next = election.campaign().await.unwrap();
-    assert!((secs(100)..secs(110)).contains(&extended.elapsed()), "{:?}", extended.elapsed());
+    assert!(
+        (secs(100)..secs(110)).contains(&extended.elapsed()),
+        "{:?}",
+        extended.elapsed()
+    );
 }

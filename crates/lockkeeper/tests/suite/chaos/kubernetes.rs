@@ -61,7 +61,10 @@ async fn leaders_change_under_faults() {
     println!("LOCKKEEPER_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let cluster = KubernetesCluster::start(2).await;
-    let (address, namespace) = (cluster.balancer(Ipv4Addr::LOCALHOST.into()).unwrap(), cluster.fresh_namespace());
+    let (address, namespace) = (
+        cluster.balancer(Ipv4Addr::LOCALHOST.into()).unwrap(),
+        cluster.fresh_namespace(),
+    );
     let relays = [(); CANDIDATES].map(|()| Relay::start(address));
     let elections: [Election; CANDIDATES] = relays.each_ref().map(|relay| {
         let url = cluster.url_of(relay.address(), &namespace, KubernetesCluster::ADMIN_TOKEN);
@@ -71,7 +74,12 @@ async fn leaders_change_under_faults() {
     let candidacies = Candidacies::new(Mutex::new(elections.iter().map(|one| one.stand().unwrap()).collect()));
     let checker = spawn(keep_checking(candidacies.clone()));
     let leader_after = async |term: Option<Token>| {
-        let next = async || leaders(&candidacies).pop().filter(|(_, next)| Some(*next) > term).ok_or(term);
+        let next = async || {
+            leaders(&candidacies)
+                .pop()
+                .filter(|(_, next)| Some(*next) > term)
+                .ok_or(term)
+        };
         wait_until("the next leader", PATIENCE, next).await
     };
     let resign = async |leader: usize| {

@@ -78,7 +78,10 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
     let leader = second.election("known").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", Some(leadership.token())));
+    assert_eq!(
+        (leader.candidate.as_str(), leader.term),
+        ("node-7", Some(leadership.token()))
+    );
     stage.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
@@ -101,7 +104,10 @@ async fn an_observation_reports_each_change(stage: Stage) {
     for _ in 0..3 {
         let leadership = election.campaign().await.unwrap();
         let leader = soon("a leader", observation.changed()).await.unwrap().unwrap();
-        assert_eq!((leader.candidate.as_str(), leader.term), ("one", Some(leadership.token())));
+        assert_eq!(
+            (leader.candidate.as_str(), leader.term),
+            ("one", Some(leadership.token()))
+        );
         // Nothing has changed yet. Cancelling this wait must not lose a later change.
         tokio::select! {
             biased;

@@ -41,7 +41,10 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
     let leadership = first.election("janitor").campaign().await.unwrap();
     let (election, requests) = (second.election("janitor"), second.stats().round_trips);
     let next = spawn(async move { election.campaign().await });
-    until("a read, a watch and another read", async || second.stats().round_trips >= requests + 3).await;
+    until("a read, a watch and another read", async || {
+        second.stats().round_trips >= requests + 3
+    })
+    .await;
     leadership.unlock().await.unwrap();
     drop(soon("the next leader", next).await.unwrap().unwrap());
 
@@ -53,7 +56,11 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
 #[test(stores)]
 async fn a_wrong_token_namespace_or_certificate_is_reported_as_such() {
     let cluster = KubernetesCluster::shared().await;
-    assert_refused(connect(cluster, "default", "wrong").await, Refusal::Permission, "expired");
+    assert_refused(
+        connect(cluster, "default", "wrong").await,
+        Refusal::Permission,
+        "expired",
+    );
 
     let keeper = Keeper::connect(&cluster.url("absent")).await.unwrap();
     let campaign = keeper.election("janitor").campaign().await;
@@ -148,10 +155,18 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
     let namespace = cluster.fresh_namespace();
     let token = cluster.account(&namespace, "app", &ELECT, &[]).await;
     let url = cluster.url_of(cluster.address(), &namespace, &token);
-    let (first, second) = (Keeper::connect(&url).await.unwrap(), Keeper::connect(&url).await.unwrap());
+    let (first, second) = (
+        Keeper::connect(&url).await.unwrap(),
+        Keeper::connect(&url).await.unwrap(),
+    );
     // Only the extensions below write, so the test does not depend on how long the server takes to start.
     let lease = Duration::from_secs(300);
-    let leadership = first.election("janitor").lease(Lease::fixed(lease)).campaign().await.unwrap();
+    let leadership = first
+        .election("janitor")
+        .lease(Lease::fixed(lease))
+        .campaign()
+        .await
+        .unwrap();
     let standby = second.election("janitor").stand().unwrap();
 
     cluster.kill(0);

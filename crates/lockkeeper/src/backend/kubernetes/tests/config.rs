@@ -24,10 +24,20 @@ async fn only_the_pods_own_server_gets_its_token() {
     for (url, address, namespace, token) in [
         ("kubernetes://", "[fd00::1]:443", "shop", Some("of-the-pod")),
         ("kubernetes:///other/", "[fd00::1]:443", "other", Some("of-the-pod")),
-        ("kubernetes://?client-name=a", "[fd00::1]:443", "shop", Some("of-the-pod")),
+        (
+            "kubernetes://?client-name=a",
+            "[fd00::1]:443",
+            "shop",
+            Some("of-the-pod"),
+        ),
         ("kubernetes://:given@", "[fd00::1]:443", "shop", Some("given")),
         ("kubernetes://api/other", "api:443", "other", None),
-        ("kubernetes://:given@[::1]:6443/other", "[::1]:6443", "other", Some("given")),
+        (
+            "kubernetes://:given@[::1]:6443/other",
+            "[::1]:6443",
+            "other",
+            Some("given"),
+        ),
         ("kubernetes+http://127.0.0.1/other", "127.0.0.1:8001", "other", None),
     ] {
         let config = KubernetesConfig::from_url_in(url, pod.clone()).unwrap();
@@ -54,12 +64,18 @@ fn an_invalid_url_gets_advice_and_is_not_quoted() {
     ] {
         let checked = KubernetesConfig::from_url_in(url, None).and_then(|config| config.check());
         let message = checked.unwrap_err().to_string();
-        assert!(message.contains(advice) && !message.contains("unter2"), "{url}: {message}");
+        assert!(
+            message.contains(advice) && !message.contains("unter2"),
+            "{url}: {message}"
+        );
     }
     let (pod, folder) = pod("10.0.0.1", 443, "shop");
     drop(folder);
     let message = KubernetesConfig::from_url_in("kubernetes://", pod).unwrap_err();
-    assert!(message.to_string().contains("automountServiceAccountToken"), "{message}");
+    assert!(
+        message.to_string().contains("automountServiceAccountToken"),
+        "{message}"
+    );
 }
 
 #[test(stores)]
@@ -68,11 +84,17 @@ async fn a_pod_follows_its_rotating_token_over_ipv6() {
     let namespace = cluster.fresh_namespace();
     // Some machines have no IPv6.
     let address = cluster.balancer(Ipv6Addr::LOCALHOST.into());
-    let address = address.or_else(|_| cluster.balancer(Ipv4Addr::LOCALHOST.into())).unwrap();
+    let address = address
+        .or_else(|_| cluster.balancer(Ipv4Addr::LOCALHOST.into()))
+        .unwrap();
     let (pod, folder) = pod(&address.ip().to_string(), address.port(), &namespace);
     fs::copy(cluster.ca_file(), folder.path().join("ca.crt")).unwrap();
     let rotate = |token: &str| fs::write(folder.path().join("token"), token).unwrap();
-    rotate(&cluster.account(&namespace, "app", &["get", "create", "update"], &[]).await);
+    rotate(
+        &cluster
+            .account(&namespace, "app", &["get", "create", "update"], &[])
+            .await,
+    );
 
     let config = KubernetesConfig::from_url_in("kubernetes://", pod).unwrap();
     let (keeper, _) = Keeper::builder().build_on_kubernetes(config).unwrap();

@@ -68,7 +68,8 @@ impl Subject {
     }
 
     async fn create(&self, name: &str) -> (u16, Value) {
-        self.put(&LeaseWrite::creating(name, self.transport.unix_time()).0).await
+        self.put(&LeaseWrite::creating(name, self.transport.unix_time()).0)
+            .await
     }
 }
 
@@ -108,9 +109,13 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
     assert_eq!(subject.put(&repeat).await.0, 409);
     assert_eq!(subject.put(won).await, (200, won.clone()), "no change, no new version");
 
-    let (_, touched) = subject.put(&with(won, "metadata", "annotations", json!({ "a": "b" }))).await;
+    let (_, touched) = subject
+        .put(&with(won, "metadata", "annotations", json!({ "a": "b" })))
+        .await;
     assert!(version(&touched) > version(won) && touched["spec"] == won["spec"]);
-    let (_, stripped) = subject.put(&with(&touched, "metadata", "annotations", Value::Null)).await;
+    let (_, stripped) = subject
+        .put(&with(&touched, "metadata", "annotations", Value::Null))
+        .await;
     assert!(stripped["metadata"]["annotations"].is_null());
 }
 
@@ -136,7 +141,11 @@ async fn times_and_durations_are_validated(server: Server) {
         ("leaseDurationSeconds", json!(0), 422),
         ("renewTime", json!("9999-12-31T23:59:59.000000Z"), 200),
     ] {
-        assert_eq!(subject.put(&with(&lease, "spec", field, value)).await.0, status, "{field}");
+        assert_eq!(
+            subject.put(&with(&lease, "spec", field, value)).await.0,
+            status,
+            "{field}"
+        );
     }
 }
 
@@ -162,7 +171,13 @@ async fn a_watch_sends_the_current_state_and_each_change_of_its_lease(server: Se
     subject.put(&held_by(&lease, "one")).await;
 
     let (status, list) = subject.get("?limit=200&continue=").await;
-    let names = Vec::from_iter(list["items"].as_array().unwrap().iter().map(|item| &item["metadata"]["name"]));
+    let names = Vec::from_iter(
+        list["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|item| &item["metadata"]["name"]),
+    );
     assert_eq!((status, json!(names)), (200, json!(["jobs", "other"])));
 
     (subject.delete)("jobs");
@@ -174,6 +189,10 @@ async fn a_watch_sends_the_current_state_and_each_change_of_its_lease(server: Se
 async fn the_real_server_has_our_rule_for_names() {
     let subject = Subject::start(Server::Real).await;
     for (name, is_valid) in sample_names() {
-        assert_eq!(subject.create(&name).await.0, if is_valid { 201 } else { 422 }, "{name}");
+        assert_eq!(
+            subject.create(&name).await.0,
+            if is_valid { 201 } else { 422 },
+            "{name}"
+        );
     }
 }

@@ -8,7 +8,17 @@ use crate::base::name::Name;
 /// Names, and whether Kubernetes accepts them. The contract test asks the real server.
 pub(super) fn sample_names() -> Vec<(String, bool)> {
     let valid = ["a", "7", "shop-janitor", "a.b-c.d", &"a".repeat(253)].map(|name| (name.to_owned(), true));
-    let invalid = ["order:1", "Order", "a_b", "-a", "a-", "a..b", "a.-b", ".a", &"a".repeat(254)];
+    let invalid = [
+        "order:1",
+        "Order",
+        "a_b",
+        "-a",
+        "a-",
+        "a..b",
+        "a.-b",
+        ".a",
+        &"a".repeat(254),
+    ];
     Vec::from_iter(valid.into_iter().chain(invalid.map(|name| (name.to_owned(), false))))
 }
 

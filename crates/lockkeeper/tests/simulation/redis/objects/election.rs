@@ -55,7 +55,10 @@ async fn a_lost_message_costs_one_recheck() {
     let election = bed.client().election("unheard").lease(Lease::fixed(RECHECK * 10));
     let leadership = election.campaign().await.unwrap();
     let mut observation = client.election("unheard").observe();
-    assert_eq!(observation.changed().await.unwrap().unwrap().term, Some(leadership.token()));
+    assert_eq!(
+        observation.changed().await.unwrap().unwrap().term,
+        Some(leadership.token())
+    );
     let observing = spawn(async move { observation.changed().await });
     bed.somebody_listens("unheard").await;
     bed.server().remove("unheard");
