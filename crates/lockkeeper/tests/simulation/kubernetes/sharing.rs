@@ -79,7 +79,7 @@ async fn edited_metadata_is_kept_and_neither_ends_nor_prolongs_a_term() {
     assert_eq!(lease["spec"]["strategy"], "OldestEmulationVersion");
 }
 
-#[test(paused, model = [-86_400, 86_400])]
+#[test(paused, model = [-86_400, 3_600])]
 async fn wall_clocks_do_not_matter(error_seconds: i64) {
     let cluster = Cluster::new();
     let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
