@@ -373,13 +373,17 @@ impl ApiClient {
             403 => StepError::refused(
                 denial,
                 format!(
-                    "{message}; check that the namespace \"{namespace}\" exists, and that a Role in it grants this \
-                     account get, create and update on leases, and for listing also list"
+                    "{message}; a Role in the namespace \"{namespace}\" must grant get, create and update on this \
+                     Lease (check its resourceNames), and for listing also list"
                 ),
             ),
             404 if reply.is_missing("namespaces") => StepError::refused(
                 Refusal::Other,
                 format!("the namespace \"{namespace}\" does not exist; create it, or correct the URL"),
+            ),
+            404 if reply.json()["kind"] != "Status" => StepError::refused(
+                Refusal::Other,
+                format!("{server} replied with HTTP 404; is it a Kubernetes API server?"),
             ),
             200..300 => unanswered(format!(
                 "{server} sent a malformed reply; is it a Kubernetes API server?"

@@ -85,6 +85,9 @@ impl KubernetesConfig {
                 _ => return Err(invalid("a Kubernetes URL has one host")),
             },
         };
+        if namespace.is_empty() {
+            return Err(invalid(format!("the URL has a host, but no namespace; {URL_FORMS}")));
+        }
         if namespace.len() > MAX_NAMESPACE_BYTES || !is_label(&namespace) {
             return Err(invalid(format!(
                 "the path must be a namespace, which has lower-case letters, digits and \"-\"; {URL_FORMS}"

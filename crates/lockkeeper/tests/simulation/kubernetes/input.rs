@@ -66,7 +66,7 @@ async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
         (200, &too_high, "2^53"),
         (204, "", "malformed"),
         (302, "moved", "HTTP 302"),
-        (404, "404 page not found", "HTTP 404"),
+        (404, "404 page not found", "is it a Kubernetes API server?"),
         (503, "no\u{1b}[2J upstream\n", "HTTP 503: no [2J upstream"),
     ] {
         let cluster = Cluster::new();

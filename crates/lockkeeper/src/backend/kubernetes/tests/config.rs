@@ -51,7 +51,7 @@ fn an_invalid_url_gets_advice_and_is_not_quoted() {
     for (url, advice) in [
         ("kubernetes://", "kubectl proxy"),
         ("kubernetes:///shop", "kubectl proxy"),
-        ("kubernetes://shop", "kubernetes:///NAMESPACE"),
+        ("kubernetes://shop", "a host, but no namespace"),
         ("kubernetes://api/Hunter2", "lower-case"),
         ("kubernetes://api/shop/hunter2", "namespace"),
         ("kubernetes://hunter2@api/shop", ":TOKEN@"),
