@@ -28,7 +28,10 @@ async fn main() {
         lock.step_down().await.unwrap();
     } else {
         let builder = LeaseManagerBuilder::new(client, name).with_namespace(namespace);
-        let builder = builder.with_identity(identity).with_duration(seconds).with_grace(seconds / 2);
+        let builder = builder
+            .with_identity(identity)
+            .with_duration(seconds)
+            .with_grace(seconds / 2);
         let manager = builder.build().await.unwrap();
         until_input_ends(async || manager.changed().await.unwrap_or(false)).await;
         manager.release().await.unwrap();
