@@ -106,7 +106,8 @@ async fn run() -> u64 {
 #[test]
 fn an_election_survives_random_faults() {
     let (mut terms, mut next_seed) = (0, first_seed());
-    while terms < setting("LOCKKEEPER_HOLDS").unwrap_or(300) {
+    // A term lasts for seconds and has many requests, so it counts as several holds.
+    while terms < setting("LOCKKEEPER_HOLDS").map_or(300, |holds| holds / 5) {
         let _seeded = seed(next_seed);
         let result = std::panic::catch_unwind(|| Runtime::Paused.build().block_on(run()));
         terms += result.unwrap_or_else(|_| panic!("replay this with LOCKKEEPER_SEED={next_seed}"));
