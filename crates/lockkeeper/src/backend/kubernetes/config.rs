@@ -32,7 +32,9 @@ pub(crate) struct PodEnvironment {
 impl PodEnvironment {
     /// Returns `None` outside a pod.
     fn current() -> Option<Self> {
-        let host = env::var("KUBERNETES_SERVICE_HOST").ok().filter(|host| !host.is_empty())?;
+        let host = env::var("KUBERNETES_SERVICE_HOST")
+            .ok()
+            .filter(|host| !host.is_empty())?;
         let port = env::var("KUBERNETES_SERVICE_PORT").ok()?.parse().ok()?;
         Some(Self {
             server: (host, port),
@@ -83,6 +85,9 @@ impl KubernetesConfig {
                 _ => return Err(invalid("a Kubernetes URL has one host")),
             },
         };
+        if namespace.is_empty() {
+            return Err(invalid(format!("the URL has a host, but no namespace; {URL_FORMS}")));
+        }
         if namespace.len() > MAX_NAMESPACE_BYTES || !is_label(&namespace) {
             return Err(invalid(format!(
                 "the path must be a namespace, which has lower-case letters, digits and \"-\"; {URL_FORMS}"
@@ -90,7 +95,9 @@ impl KubernetesConfig {
         }
         let login = url.login()?;
         if login.user.is_some() {
-            return Err(invalid("Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE"));
+            return Err(invalid(
+                "Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE",
+            ));
         }
         Ok(Self {
             server,

@@ -66,14 +66,17 @@ async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
         (200, &too_high, "2^53"),
         (204, "", "malformed"),
         (302, "moved", "HTTP 302"),
-        (404, "404 page not found", "HTTP 404"),
+        (404, "404 page not found", "is it a Kubernetes API server?"),
         (503, "no\u{1b}[2J upstream\n", "HTTP 503: no [2J upstream"),
     ] {
         let cluster = Cluster::new();
         let (link, election) = cluster.election();
         cluster.model.reply_with(CallKind::Read, status, None, body);
         let error = election.try_campaign().await.unwrap_err();
-        assert!(error.to_string().contains(message) && error.effect() == Effect::None, "{error}");
+        assert!(
+            error.to_string().contains(message) && error.effect() == Effect::None,
+            "{error}"
+        );
         assert!(election.leader().await.is_err() && link.count(&writes()) == 0);
     }
 }
