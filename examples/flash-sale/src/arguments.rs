@@ -176,7 +176,10 @@ mod tests {
             (typed.max_connections, typed.grace),
             (default.max_connections, default.grace)
         );
-        assert_eq!((typed.request_timeout, typed.runs), (default.request_timeout, default.runs));
+        assert_eq!(
+            (typed.request_timeout, typed.runs),
+            (default.request_timeout, default.runs)
+        );
         assert!(typed.allows_runs());
     }
 

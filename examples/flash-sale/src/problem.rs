@@ -214,9 +214,7 @@ impl From<lockkeeper::Error> for Problem {
                 )
             }
             Lock::Unsupported { .. } => Self::new(Kind::Unsupported, error.to_string()),
-            error if error.is_busy() => {
-                Self::new(Kind::LockTimeout, "other buyers held the lock; nothing was sold")
-            }
+            error if error.is_busy() => Self::new(Kind::LockTimeout, "other buyers held the lock; nothing was sold"),
             error if error.is_retryable() => {
                 tracing::warn!(%error, "lock request failed");
                 Self::new(Kind::LockServer, "nothing was sold")

@@ -203,7 +203,10 @@ fn a_common_mistake_gets_a_tip() {
         ("run --timeout=5 job -- true", "--wait 10s"),
         ("lock job", "run NAME -- COMMAND"),
         ("ls --url redis://host?prefx=a:", "did you mean prefix?"),
-        ("ls --url redis://host?connect_timeout=1s", "did you mean connect-timeout?"),
+        (
+            "ls --url redis://host?connect_timeout=1s",
+            "did you mean connect-timeout?",
+        ),
         ("ls --url redis://host?colour=red", "the known ones are"),
         ("ls --url postgres://host?colour=red", "sslkey, channel_binding\n"),
         ("ls --url dbname=shop", "postgres://"),

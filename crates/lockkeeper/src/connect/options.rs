@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::TlsSettings;
 use super::credentials::CredentialsSource;
 use super::url::{Login, UrlParameters, invalid};
-use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::base::process::{Process, label};
+use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::engine::StepError;
 use crate::error::Error;
 

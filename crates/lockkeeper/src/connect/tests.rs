@@ -99,7 +99,11 @@ async fn every_address_of_a_redis_server_is_a_candidate() {
 async fn every_address_of_a_store_is_a_candidate() {
     let on = async |store: Store| {
         let (ensemble, host) = (Ensemble::shared(store).await, format!("{}.test", store.scheme()));
-        let url = format!("{}://{host}{}?connect-timeout=20s", store.scheme(), ensemble.fresh_root());
+        let url = format!(
+            "{}://{host}{}?connect-timeout=20s",
+            store.scheme(),
+            ensemble.fresh_root()
+        );
         any_address_will_do(&url, &host, ensemble.address(0)).await;
     };
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));

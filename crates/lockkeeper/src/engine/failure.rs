@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::Target;
 use crate::base::kind::ObjectKind;
-use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::base::name::Name;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
 
 /// Formats the message for a [`Cause::NoReply`].

@@ -102,7 +102,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// clients. The signals of those changes arrive later, so a subscriber can read again.
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, 1, move |batch| async move {
-            let answer = self.perform(connection_kind, Inspect(batch[0].clone()).into(), timeout).await?;
+            let answer = self
+                .perform(connection_kind, Inspect(batch[0].clone()).into(), timeout)
+                .await?;
             let found = answer.of::<Inspect>()?.reply;
             let time_left = found.holders.first().map(|holder| holder.time_left);
             Ok(vec![

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{InFlightRequests, Target};
-use crate::base::timeouts::RETRY_WINDOW;
 use crate::base::owner::Owner;
+use crate::base::timeouts::RETRY_WINDOW;
 
 /// How long the server stores the result of an operation, in milliseconds.
 ///

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
 use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::timeouts::ReplyPace;
 use crate::base::lock;
+use crate::base::timeouts::ReplyPace;
 use crate::error::Effect;
 
 /// A summary of the requests that were sent under one owner id, or for one operation.

@@ -52,7 +52,12 @@ impl KeeperBuilder {
     }
 
     /// Creates the keeper around an engine, and starts the task that renews its holds.
-    pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_timeout: Duration) -> Keeper {
+    pub(super) fn assemble(
+        mut self,
+        engine: Arc<dyn Engine>,
+        executor: Executor,
+        response_timeout: Duration,
+    ) -> Keeper {
         self.settings.response_timeout = response_timeout;
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());

@@ -268,7 +268,13 @@ impl Barrier {
         // In the virtual time of tests, reading the clock first runs the renewals that are due.
         queue.core.now();
         let has_timeout = self.timeout.is_some();
-        Ok(BarrierParticipant::arrive(queue, self.parties, lease, acts, has_timeout))
+        Ok(BarrierParticipant::arrive(
+            queue,
+            self.parties,
+            lease,
+            acts,
+            has_timeout,
+        ))
     }
 
     fn round(&self, seat: BarrierSeat) -> BarrierRound {

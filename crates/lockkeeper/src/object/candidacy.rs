@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, oneshot};
 
 use super::hold_handle::HoldHandle;
-use crate::base::timeouts::Backoff;
 use crate::base::lock;
+use crate::base::timeouts::Backoff;
 use crate::base::token::Token;
 use crate::error::{Error, LossReason};
 use crate::service::OnDrop;

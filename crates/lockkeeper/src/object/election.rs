@@ -15,13 +15,13 @@ use super::mutex::MutexGuard;
 use super::options::{Options, QueueRef, hold_options};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
-use crate::base::timeouts::RetryDeadline;
 use crate::base::process::Process;
+use crate::base::timeouts::RetryDeadline;
 use crate::base::token::Token;
-use crate::engine::{Busy, ELECTION, Inspect, ConnectionKind, StepError};
+use crate::engine::{Busy, ConnectionKind, ELECTION, Inspect, StepError};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
-use crate::service::attempt::{WaitTimeout, Request};
+use crate::service::attempt::{Request, WaitTimeout};
 use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;
 

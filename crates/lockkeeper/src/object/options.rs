@@ -14,7 +14,7 @@ use crate::base::lease::Lease;
 use crate::engine::{Action, Layout, ObjectSpec, Outcome, mutex_in};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
-use crate::service::attempt::{WaitTimeout, HoldSpec, Request};
+use crate::service::attempt::{HoldSpec, Request, WaitTimeout};
 use crate::service::operation::operate;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::Polling;

@@ -23,7 +23,9 @@ use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
-use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, ConnectionKind, Operation, ParticipantState, StepError};
+use crate::engine::{
+    Action, BarrierAction, BarrierSeat, Busy, Cause, ConnectionKind, Operation, ParticipantState, StepError,
+};
 use crate::error::{Error, InvalidInput};
 
 /// A caller's handle on its participation in one round. Dropping it leaves the barrier.

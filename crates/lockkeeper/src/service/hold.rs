@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use super::attempt::{Grant, HoldSpec};
 use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::timeouts::{RETRY_WINDOW, ReplyPace};
 use crate::base::owner::Owner;
+use crate::base::timeouts::{RETRY_WINDOW, ReplyPace};
 use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
 
@@ -285,7 +285,8 @@ impl Hold {
 
     /// The timeout for the next request of this hold.
     pub(super) fn request_timeout(&self, response_timeout: Duration) -> Duration {
-        self.pace().timeout(response_timeout, self.spec().terms.lease.duration())
+        self.pace()
+            .timeout(response_timeout, self.spec().terms.lease.duration())
     }
 
     /// Builds the step that renews this hold for `lease_ms`, and records that lease as requested.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::{Inspect, ConnectionKind, Target};
+use crate::engine::{ConnectionKind, Inspect, Target};
 
 /// Shorter waits get no lookup. They are typical of retry loops, and leave little time for a reply.
 const MIN_WAIT: Duration = Duration::from_millis(100);

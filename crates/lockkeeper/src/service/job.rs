@@ -13,14 +13,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::BoxFuture;
 
 use super::Core;
-use super::attempt::{WaitTimeout, Request};
+use super::attempt::{Request, WaitTimeout};
 use super::holder_lookup::lookup_time;
 use super::operation::operate_in_turn;
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::timeouts::{MIN_POLL_PAUSE, RetryDeadline};
-use crate::engine::{Action, Cause, JOB, ConnectionKind, MARK_LIMIT, Operation, StepError, Target};
+use crate::engine::{Action, Cause, ConnectionKind, JOB, MARK_LIMIT, Operation, StepError, Target};
 use crate::error::{Error, InvalidInput, Refusal};
 
 const MIN_PERIOD: Duration = Duration::from_secs(1);
@@ -102,7 +102,11 @@ impl JobCall {
         let core = self.core();
         // The reads and the acquire each get a new retry deadline, but all of them end at the caller's wait timeout.
         let deadline = core.settings.retry_deadline(request.wait_timeout, core.now()).deadline;
-        let retry_deadline = || core.settings.retry_deadline(request.wait_timeout, core.now()).at_most(deadline);
+        let retry_deadline = || {
+            core.settings
+                .retry_deadline(request.wait_timeout, core.now())
+                .at_most(deadline)
+        };
         // Without this read, a late caller would wait for the lock, perhaps behind the run of the next period.
         if self.is_recorded(false, retry_deadline()).await? {
             return Ok(None);
@@ -169,8 +173,15 @@ impl JobCall {
             ttl_ms: whole_milliseconds(self.mark_ttl()),
         };
         let write = Operation::new(&self.mark, action, &core.owners.next());
-        let retry_deadline = RetryDeadline::until(now.plus(hold.spec().terms.lease.duration()).max(hold.deadline()), now);
-        let written = core.ask_until(ConnectionKind::Background, &self.mark.name, retry_deadline, may_pass, || write.clone());
+        let retry_deadline =
+            RetryDeadline::until(now.plus(hold.spec().terms.lease.duration()).max(hold.deadline()), now);
+        let written = core.ask_until(
+            ConnectionKind::Background,
+            &self.mark.name,
+            retry_deadline,
+            may_pass,
+            || write.clone(),
+        );
         match written.await {
             Ok(_) => Ok(()),
             Err(failures) => Err(failures

@@ -51,11 +51,11 @@ use self::sets::Searches;
 use self::traffic::TrafficTable;
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment, unix_time};
-use crate::base::timeouts::{RetryDeadline, RESPONSE_TIMEOUT, UNREACHABLE_AFTER, timeout_after};
 use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
 use crate::base::process::ProcessId;
+use crate::base::timeouts::{RESPONSE_TIMEOUT, RetryDeadline, UNREACHABLE_AFTER, timeout_after};
 use crate::engine::{Engine, Layout, StepError, Target};
 use crate::error::Error;
 

@@ -12,8 +12,8 @@ use super::attempt::WaitTimeout;
 use super::retry::FailureStreak;
 use super::traffic::RequestClass;
 use crate::base::kind::ObjectKind;
-use crate::base::timeouts::RetryDeadline;
 use crate::base::name::Name;
+use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Action, Answer, ConnectionKind, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
@@ -43,7 +43,11 @@ type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>
 ///
 /// Normally the caller's own future sends the operation. In a burst, the operation queues on the keeper's thread.
 #[inline]
-pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut retry_deadline: RetryDeadline) -> OperationFuture<'_> {
+pub(super) fn operate_in_turn(
+    core: &Arc<Core>,
+    operation: Operation,
+    mut retry_deadline: RetryDeadline,
+) -> OperationFuture<'_> {
     Box::pin(async move {
         let server = core.server_of(&operation.target.name);
         if let Some(_slot) = server.direct_slot() {
@@ -62,7 +66,12 @@ pub(super) fn operate_in_turn(core: &Arc<Core>, operation: Operation, mut retry_
 
 /// Sends an operation, and retries transient failures until `retry_deadline`.
 #[inline]
-pub(super) fn operate_until(core: &Core, connection_kind: ConnectionKind, operation: Operation, retry_deadline: RetryDeadline) -> OperationFuture<'_> {
+pub(super) fn operate_until(
+    core: &Core,
+    connection_kind: ConnectionKind,
+    operation: Operation,
+    retry_deadline: RetryDeadline,
+) -> OperationFuture<'_> {
     Box::pin(async move {
         let name = &operation.target.name;
         let step = || operation.clone();
@@ -81,6 +90,8 @@ pub(crate) async fn ask_once<S: TypedStep>(
 ) -> Result<S::Reply, Error> {
     core.check_open()?;
     let timeout = core.settings.response_timeout;
-    let answer = core.send::<S>(ConnectionKind::Foreground, name, step.into(), timeout).await;
+    let answer = core
+        .send::<S>(ConnectionKind::Foreground, name, step.into(), timeout)
+        .await;
     Ok(answer.map_err(|error| error.into_error_of(doing, name, wanted))?.reply)
 }

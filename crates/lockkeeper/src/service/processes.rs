@@ -15,12 +15,12 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Core, lock};
 use crate::base::clock::Moment;
-use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::base::owner::process_of;
 use crate::base::process::{Process, ProcessId};
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
 use crate::base::task::join_all;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Holder, ProcessList, ProcessRecord, ProcessRequest};
 
 /// How often the record is written again. That also restores it after a data loss.

@@ -23,7 +23,7 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
-use crate::engine::{Answer, Engine, ConnectionKind, Renew, Renewed, StepError};
+use crate::engine::{Answer, ConnectionKind, Engine, Renew, Renewed, StepError};
 use crate::error::LossReason;
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
@@ -319,7 +319,10 @@ impl Renewal {
             .iter()
             .map(|hold| hold.request_timeout(self.response_timeout))
             .fold(left, Ord::min);
-        let answer = self.engine.ask(ConnectionKind::Background, steps(&batch, now), timeout).await;
+        let answer = self
+            .engine
+            .ask(ConnectionKind::Background, steps(&batch, now), timeout)
+            .await;
         let (sent, now) = (now, self.clock_now());
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::{Core, lock};
 use crate::base::clock::Moment;
-use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, RetryDeadline, RETRY_WINDOW, ReplyPace};
 use crate::base::name::Name;
+use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, RETRY_WINDOW, ReplyPace, RetryDeadline};
 use crate::engine::{Answer, Cause, ConnectionKind, Step, StepError, Target, TypedStep};
 use crate::error::{Effect, Error};
 
@@ -111,7 +111,8 @@ impl Core {
                 return Err(streak);
             }
             tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
-            self.sleep_until(now.plus(backoff.next()).min(retry_deadline.end())).await;
+            self.sleep_until(now.plus(backoff.next()).min(retry_deadline.end()))
+                .await;
             sent = self.clock_now();
             if sent >= retry_deadline.end() {
                 return Err(streak);

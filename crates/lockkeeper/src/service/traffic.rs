@@ -21,9 +21,9 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 use super::retry::FailureStreak;
 use super::{Core, OnDrop};
 use crate::base::clock::{AtomicMoment, Moment};
-use crate::base::timeouts::RetryDeadline;
 use crate::base::name::Name;
 use crate::base::random::HashMap;
+use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Cause, Engine, StepError};
 
 /// The number of slots of each [`RequestClass`], and of direct slots.

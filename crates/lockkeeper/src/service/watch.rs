@@ -113,7 +113,9 @@ impl Watch {
                 Some(failures),
                 self.subscription.is_some(),
             ),
-            WaitTimeout::Try | WaitTimeout::Unlimited => failures.error_at(core.clock_now()).into_error("waiting", &self.target),
+            WaitTimeout::Try | WaitTimeout::Unlimited => {
+                failures.error_at(core.clock_now()).into_error("waiting", &self.target)
+            }
         })
     }
 

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::options::Options;
 use crate::service::Core;
-use crate::service::attempt::{WaitTimeout, Request};
+use crate::service::attempt::{Request, WaitTimeout};
 use crate::service::wait_queue::GuardInner;
 
 const ROUND_TRIP: Duration = Duration::from_millis(2);
@@ -42,7 +42,11 @@ async fn acquire(
 /// Starts a call for each name, and drops it before a reply.
 fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Item = usize>) {
     for name in names {
-        assert!(acquire(core, spec, name, WaitTimeout::Unlimited).now_or_never().is_none());
+        assert!(
+            acquire(core, spec, name, WaitTimeout::Unlimited)
+                .now_or_never()
+                .is_none()
+        );
     }
 }
 

@@ -38,10 +38,7 @@ async fn killed_java_holders_are_survived() {
             // While it lives, its watchdog keeps the lock for longer than one watchdog time.
             let wait = Some(Duration::from_secs(4));
             let refused = kind.acquire(&keeper, &name, wait, Lease::fixed(LONG)).await;
-            assert!(
-                refused.as_ref().is_err_and(lockkeeper::Error::is_busy),
-                "{refused:?}"
-            );
+            assert!(refused.as_ref().is_err_and(lockkeeper::Error::is_busy), "{refused:?}");
             name
         }));
     }

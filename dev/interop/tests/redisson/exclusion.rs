@@ -73,10 +73,7 @@ async fn each_is_refused(stage: &Stage, pair: Pair) {
     java.tell(format!("{theirs} lock {name}")).await;
     for wait in [Duration::ZERO, ms(300)] {
         let refused = pair.acquire(&keeper, name, Some(wait)).await;
-        assert!(
-            refused.as_ref().is_err_and(lockkeeper::Error::is_busy),
-            "{refused:?}"
-        );
+        assert!(refused.as_ref().is_err_and(lockkeeper::Error::is_busy), "{refused:?}");
     }
     java.tell(format!("{theirs} unlock {name}")).await;
 

@@ -82,7 +82,13 @@ impl Run {
         let (mut outcome, stall) = self.attempt(name, row, row.lane.width());
         if let Some(stall) = stall
             && row.lane != Lane::Model
-            && matches!(outcome, Outcome::Failed { may_be_inconclusive: true, .. })
+            && matches!(
+                outcome,
+                Outcome::Failed {
+                    may_be_inconclusive: true,
+                    ..
+                }
+            )
         {
             println!("void: {name} failed during a stall of {stall:.1?}, and runs once more alone");
             (outcome, _) = self.attempt(name, row, 1);

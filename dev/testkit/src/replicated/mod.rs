@@ -197,9 +197,13 @@ impl ReplicatedGroup {
     ///
     /// If that does not happen.
     pub async fn master_other_than(&self, node: usize) -> usize {
-        wait_until("another master", LONG_TIMEOUT, async || match self.named_master().await {
-            Some(named) if named != node && role(&self.nodes[named]).await.as_deref() == Some("master") => Ok(named),
-            named => Err(named),
+        wait_until("another master", LONG_TIMEOUT, async || {
+            match self.named_master().await {
+                Some(named) if named != node && role(&self.nodes[named]).await.as_deref() == Some("master") => {
+                    Ok(named)
+                }
+                named => Err(named),
+            }
         })
         .await
     }

@@ -30,9 +30,9 @@ use crate::base::lock;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
-    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, ConnectionKind, Listing, Operation,
-    Outcome, ProcessFuture, ProcessList, ProcessRequest, Renew, Reply, SignalChange, SignalTable, Step, StepError,
-    StepFuture, Subscription, Target, Topic, TypedStep,
+    Answer, ConnectionKind, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Listing,
+    Operation, Outcome, ProcessFuture, ProcessList, ProcessRequest, Renew, Reply, SignalChange, SignalTable, Step,
+    StepError, StepFuture, Subscription, Target, Topic, TypedStep,
 };
 
 pub(crate) use self::timeline::ScheduledWork;

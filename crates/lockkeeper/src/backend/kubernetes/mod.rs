@@ -43,8 +43,8 @@ use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::base::task::join_all;
 use crate::engine::{
-    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, ConnectionKind, Listing, Renew, Reply, SignalTable,
-    Step, StepError, StepFuture, Subscription, Support, Target, Topic,
+    Answer, Cause, Channel, ConnectionKind, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Renew, Reply,
+    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, InvalidInput};
 

@@ -50,8 +50,8 @@ use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
 use crate::connect::url::invalid;
 use crate::engine::{
-    Answer, Cursor, Engine, ConnectionKind, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
-    StepFuture, Subscription, Support, Target, Topic,
+    Answer, ConnectionKind, Cursor, Engine, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step,
+    StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
 
@@ -176,7 +176,11 @@ impl QuorumCall {
     async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
         let engine = &self.quorum.nodes[node].engine;
         engine
-            .perform(self.connection_kind, step, self.until.saturating_duration_since(Instant::now()))
+            .perform(
+                self.connection_kind,
+                step,
+                self.until.saturating_duration_since(Instant::now()),
+            )
             .await
     }
 

@@ -14,7 +14,7 @@ use super::QuorumCall;
 use crate::backend::redis::uptime::ServerRun;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::{Clock, Moment};
-use crate::engine::{Cause, Engine, ConnectionKind, StepError, Subscription};
+use crate::engine::{Cause, ConnectionKind, Engine, StepError, Subscription};
 
 /// What a quorum needs from the engine of one node, besides its steps.
 ///
@@ -24,7 +24,11 @@ pub(crate) trait NodeEngine: Engine {
     fn reach(&self) -> BoxFuture<'_, Result<(), StepError>>;
 
     /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
-    fn run(&self, connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
+    fn run(
+        &self,
+        connection_kind: ConnectionKind,
+        until: Instant,
+    ) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
 
     /// Returns the run that the latest connection has found. `None` without one, or if restarts are not tracked.
     fn known_run(&self) -> Result<Option<ServerRun>, StepError>;
@@ -38,7 +42,11 @@ impl NodeEngine for RedisEngine {
         Self::reach(self)
     }
 
-    fn run(&self, connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+    fn run(
+        &self,
+        connection_kind: ConnectionKind,
+        until: Instant,
+    ) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
         Box::pin(Self::run(self, connection_kind, until))
     }
 

@@ -17,8 +17,8 @@ use super::acquire::acquire_on_node;
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
-use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::base::task;
+use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
 use crate::error::NodeOutcome;
 

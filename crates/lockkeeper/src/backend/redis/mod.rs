@@ -69,8 +69,8 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::spawn;
 use crate::engine::{
-    Cause, Cursor, Engine, ConnectionKind, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, SignalTable,
-    Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+    Cause, ConnectionKind, Cursor, Engine, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest,
+    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::{Error, Refusal};
 
@@ -173,7 +173,11 @@ impl RedisEngine {
     }
 
     /// Connects if necessary, and returns the current run of the server process. `None` if restarts are not tracked.
-    pub(crate) async fn run(&self, connection_kind: ConnectionKind, until: Instant) -> Result<Option<ServerRun>, StepError> {
+    pub(crate) async fn run(
+        &self,
+        connection_kind: ConnectionKind,
+        until: Instant,
+    ) -> Result<Option<ServerRun>, StepError> {
         let chosen = self.choose(connection_kind);
         chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
         self.known_run()
@@ -319,8 +323,10 @@ impl Engine for RedisEngine {
             }
             let background = Arc::clone(&self.background);
             let pattern = pattern.clone();
-            self.on_keeper(async move { listing::list(&background, position, &pattern, Instant::now() + timeout).await })
-                .await
+            self.on_keeper(
+                async move { listing::list(&background, position, &pattern, Instant::now() + timeout).await },
+            )
+            .await
         })
     }
 

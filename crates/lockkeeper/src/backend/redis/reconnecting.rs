@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
 use super::server::Server;
-use crate::base::timeouts::{Backoff, NO_REPLY_AFTER};
 use crate::base::task::spawn;
+use crate::base::timeouts::{Backoff, NO_REPLY_AFTER};
 use crate::connect::Race;
 use crate::engine::{Cause, StepError};
 

@@ -22,10 +22,10 @@ use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
-use crate::base::timeouts::Backoff;
-use crate::base::timeouts::PING_INTERVAL;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
+use crate::base::timeouts::Backoff;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, SignalChange, SignalTable};
 
 /// The maximum number of subscription changes in one pipeline.

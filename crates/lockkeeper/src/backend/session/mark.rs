@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use super::SessionEngine;
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::NameChange;
-use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::base::name::{MARK_SUFFIX, Name};
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Action, NO_MARK, Operation, Outcome, StepError};
 
 impl SessionEngine {

@@ -68,7 +68,6 @@ use self::sweep::SweepState;
 use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
-use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::base::lock;
 use crate::base::name::{MARK_SUFFIX, Name, check_unreserved};
 use crate::base::owner::Owner;
@@ -76,11 +75,12 @@ use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::base::random::HashMap;
 use crate::base::task;
+use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Channel, Cursor, Engine, JOB, ConnectionKind, Layout, Listing, PEEK_BATCH, Peeks, ProcessFuture,
-    ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture,
-    Subscription, Support, Target, Topic, peek_in_batches,
+    Acquire, Acquired, Answer, Channel, ConnectionKind, Cursor, Engine, JOB, Layout, Listing, PEEK_BATCH, Peeks,
+    ProcessFuture, ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError,
+    StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::Error;
 
@@ -234,7 +234,12 @@ impl SessionEngine {
     /// A background renewal sends no request, because the session's heartbeats keep the entries alive. It only
     /// postpones the time at which the contender would remove them. A foreground renewal also checks on the servers
     /// that the entries still exist.
-    async fn renew(&self, step: Renew, connection_kind: ConnectionKind, timeout: Duration) -> Result<Renewed, StepError> {
+    async fn renew(
+        &self,
+        step: Renew,
+        connection_kind: ConnectionKind,
+        timeout: Duration,
+    ) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
         if connection_kind == ConnectionKind::Background {
             let (key, until) = ((step.target.name.clone(), step.owner), self.now().plus(lease));
@@ -266,7 +271,12 @@ impl SessionEngine {
     ///
     /// A release never has to be sent again to revoke its owner id, as it is on Redis. The contender finishes or
     /// invalidates its earlier requests before it releases, so a release that got a reply is final.
-    async fn answer(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> Result<Answer, StepError> {
+    async fn answer(
+        &self,
+        connection_kind: ConnectionKind,
+        step: Step,
+        timeout: Duration,
+    ) -> Result<Answer, StepError> {
         let sent = self.now();
         let reply = match step {
             Step::Renew(holds) => {

@@ -15,8 +15,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Engine, FAIR_MUTEX, ForceRelease, Inspect, Inspection, ConnectionKind, Notice, Release, Released,
-    Subscription, Target, Topic, TypedStep, Waiting,
+    Acquire, Acquired, ConnectionKind, Engine, FAIR_MUTEX, ForceRelease, Inspect, Inspection, Notice, Release,
+    Released, Subscription, Target, Topic, TypedStep, Waiting,
 };
 
 const LEASE: u64 = 30_000;
@@ -51,7 +51,11 @@ impl FairQueueStage {
 
     async fn perform<S: TypedStep>(&self, step: S) -> S::Reply {
         let timeout = Duration::from_secs(2);
-        self.engine.ask(ConnectionKind::Foreground, step, timeout).await.unwrap().reply
+        self.engine
+            .ask(ConnectionKind::Foreground, step, timeout)
+            .await
+            .unwrap()
+            .reply
     }
 
     async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {

@@ -26,11 +26,11 @@ use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
 use crate::base::lease::{DEFAULT_LEASE, Lease, Terms, whole_milliseconds};
-use crate::base::timeouts::{RetryDeadline, RETRY_WINDOW};
 use crate::base::lock;
+use crate::base::timeouts::{RETRY_WINDOW, RetryDeadline};
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, ConnectionKind, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice, SessionProof, Starving,
-    StepError, Target, Waiting,
+    Acquire, Acquired, Busy, Cause, ConnectionKind, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice, SessionProof,
+    Starving, StepError, Target, Waiting,
 };
 use crate::error::Effect;
 
@@ -293,7 +293,10 @@ impl Attempt {
             // `handed_off` computes a deadline from when a request was sent and when the server ran it. Both times must
             // belong to the same request. So forget the previous reply, whose stamp would make the lease seem longer.
             self.replied_at.store(0, Ordering::Release);
-            let answer = match core.ask_until(connection_kind, &target.name, retry_deadline, is_retried, step).await {
+            let answer = match core
+                .ask_until(connection_kind, &target.name, retry_deadline, is_retried, step)
+                .await
+            {
                 Ok(answer) => answer,
                 Err(mut failures) => {
                     // The server was also silent while the attempt waited in the client, before its first request.

@@ -40,7 +40,10 @@ const MAX_ATTEMPTS: usize = 32;
 /// Acquires all members, and returns their guards in the order of `members`.
 ///
 /// There must be at least one member, and no duplicates.
-pub(crate) async fn acquire_all(members: &[SetMember], wait_timeout: WaitTimeout) -> Result<Vec<Arc<GuardInner>>, Error> {
+pub(crate) async fn acquire_all(
+    members: &[SetMember],
+    wait_timeout: WaitTimeout,
+) -> Result<Vec<Arc<GuardInner>>, Error> {
     for SetMember { queue, .. } in members {
         queue.core.check(&queue.target)?;
     }
@@ -267,7 +270,8 @@ impl PartialSet<'_> {
         };
         let before = self.kept.iter().flatten().count();
         let results = join_all(self.kept.iter_mut().map(refresh)).await;
-        let is_final = |error: &Error| timeout.wait_timeout == WaitTimeout::Try || !(error.is_lost() || timeout.outlasts(error));
+        let is_final =
+            |error: &Error| timeout.wait_timeout == WaitTimeout::Try || !(error.is_lost() || timeout.outlasts(error));
         if let Some(error) = results.into_iter().filter_map(Result::err).find(is_final) {
             return Err(error);
         }

@@ -82,7 +82,10 @@ async fn try_others(
     let names = Vec::from_iter(others.iter().map(|queue| queue.target.name.clone()));
     let (sender, mut candidates) = mpsc::unbounded_channel();
     let reading = async move {
-        let (mut peeks, mut unread) = (core.engine.peek(ConnectionKind::Foreground, &names, response_timeout), Vec::new());
+        let (mut peeks, mut unread) = (
+            core.engine.peek(ConnectionKind::Foreground, &names, response_timeout),
+            Vec::new(),
+        );
         while let Some((index, found)) = peeks.next().await {
             match found {
                 Ok(Some(_)) => {}

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::SetTimeout;
 use crate::base::clock::Moment;
-use crate::engine::{Inspect, ConnectionKind};
+use crate::engine::{ConnectionKind, Inspect};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::{GuardInner, WaitQueue};
@@ -48,7 +48,9 @@ impl SetMember {
     /// The owner ids that hold the object now. The list is empty if they cannot be read.
     pub(super) async fn holders(&self, timeout: &SetTimeout<'_>) -> Vec<String> {
         let (core, step) = (&self.queue.core, Inspect(self.queue.target.name.clone()));
-        let inspection = core.engine.ask(ConnectionKind::Foreground, step, core.settings.response_timeout);
+        let inspection = core
+            .engine
+            .ask(ConnectionKind::Foreground, step, core.settings.response_timeout);
         match timeout.core.timeout_at(timeout.deadline, inspection).await {
             Some(Ok(found)) => found.reply.holders.into_iter().map(|holder| holder.owner).collect(),
             _ => Vec::new(),

@@ -16,7 +16,7 @@ pub(crate) use self::any::acquire_any;
 pub(crate) use self::member::SetMember;
 pub(super) use self::search::Searches;
 use super::Core;
-use super::attempt::{WaitTimeout, Request};
+use super::attempt::{Request, WaitTimeout};
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::error::Error;

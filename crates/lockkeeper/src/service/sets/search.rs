@@ -269,7 +269,9 @@ impl Offers {
             name.seen = name.signals();
             wanted.push(self.queues[name.index].target.name.clone());
         }
-        let mut peeks = core.engine.peek(ConnectionKind::Background, &wanted, settings.response_timeout);
+        let mut peeks = core
+            .engine
+            .peek(ConnectionKind::Background, &wanted, settings.response_timeout);
         while let Some((position, found)) = peeks.next().await {
             let name = &mut *names[position];
             let now = core.clock_now();

@@ -13,7 +13,7 @@ use crate::base::timeouts::RetryDeadline;
 use crate::engine::ConnectionKind;
 use crate::error::Error;
 use crate::service::OnDrop;
-use crate::service::attempt::{Attempt, AttemptOutcome, WaitTimeout, Request};
+use crate::service::attempt::{Attempt, AttemptOutcome, Request, WaitTimeout};
 use crate::service::traffic::{RequestClass, ServerTraffic};
 
 impl WaitQueue {
@@ -97,7 +97,8 @@ impl WaitQueue {
         let server = core.server_of(name);
         // The first caller of an idle mutex usually has nothing to wait for, and skips this.
         if !first || server.is_backlogged() || core.releases.includes(name) {
-            let admitted = core.wait_while_answered(name, "reply to a release", &mut retry_deadline, self.admitted(&server));
+            let admitted =
+                core.wait_while_answered(name, "reply to a release", &mut retry_deadline, self.admitted(&server));
             if let Err(failures) = Box::pin(admitted).await {
                 return AttemptOutcome::Failed(failures);
             }
@@ -123,7 +124,11 @@ impl WaitQueue {
     }
 
     /// Runs the attempt on the keeper's thread, because too many direct requests are in flight (`service/traffic.rs`).
-    async fn run_as_overflow(self: &Arc<Self>, attempt: &Arc<Attempt>, retry_deadline: RetryDeadline) -> AttemptOutcome {
+    async fn run_as_overflow(
+        self: &Arc<Self>,
+        attempt: &Arc<Attempt>,
+        retry_deadline: RetryDeadline,
+    ) -> AttemptOutcome {
         let (core, queued) = (Arc::clone(&self.core), Arc::clone(attempt));
         let work = async move { queued.run_in_turn(&core, RequestClass::Call, retry_deadline).await };
         let (queue, attempt) = (Arc::clone(self), Arc::clone(attempt));

@@ -270,11 +270,7 @@ impl Dispatcher {
     ///
     /// A process that has seen no release is not starving. It is only waiting for one long hold.
     fn starving(&mut self) -> Option<Starving> {
-        let waited = self
-            .queue
-            .core
-            .clock_now()
-            .since(lock(&self.queue.state).busy_since()?);
+        let waited = self.queue.core.clock_now().since(lock(&self.queue.state).busy_since()?);
         let has_seen_release = self.subscription.as_ref()?.channel().messages() > 0;
         (has_seen_release && waited >= STARVING_AFTER).then(|| Starving {
             id: *self.starving_id.get_or_insert_with(|| fastrand::u32(..)),
@@ -386,7 +382,9 @@ impl WaitQueue {
         let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
         let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, 1));
         let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let outcome = attempt.run_in_turn(&self.core, RequestClass::Waiter, retry_deadline).await;
+        let outcome = attempt
+            .run_in_turn(&self.core, RequestClass::Waiter, retry_deadline)
+            .await;
         cancelled.disarm();
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());

@@ -200,7 +200,9 @@ impl WaitQueue {
         let (core, name) = (&self.core, &self.target.name);
         let cancelled = OnDrop::new(|| self.release_after_cancel(hold));
         let step = hold.release_step().into();
-        let answer = core.send::<Release>(ConnectionKind::Foreground, name, step, timeout).await;
+        let answer = core
+            .send::<Release>(ConnectionKind::Foreground, name, step, timeout)
+            .await;
         cancelled.disarm();
         let answer = answer?;
         self.released(Some(answer.reply));

@@ -45,7 +45,7 @@ pub(crate) use self::registry::QueueRegistry;
 pub(crate) use self::state::ReleaseOutcome;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
-use super::attempt::{WaitTimeout, Grant, Request};
+use super::attempt::{Grant, Request, WaitTimeout};
 use super::hold::{Hold, HoldState};
 use super::holder_lookup::lookup_time;
 use super::retry::FailureStreak;
@@ -85,7 +85,11 @@ impl WaitQueue {
         self.core.check(&self.target)?;
         let started = retry_deadline.since;
         let result = self.acquire_uncounted(request, retry_deadline).await;
-        self.record(request.wait_timeout, self.core.clock_now().since(started), result.as_deref());
+        self.record(
+            request.wait_timeout,
+            self.core.clock_now().since(started),
+            result.as_deref(),
+        );
         result
     }
 
@@ -122,7 +126,11 @@ impl WaitQueue {
         let core = &self.core;
         let started = retry_deadline.since;
         let is_try = request.wait_timeout == WaitTimeout::Try;
-        let deadline = if is_try { retry_deadline.end() } else { retry_deadline.deadline };
+        let deadline = if is_try {
+            retry_deadline.end()
+        } else {
+            retry_deadline.deadline
+        };
         if is_try && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration()) {
             Box::pin(self.await_session(opening, &mut retry_deadline)).await?;
         }
@@ -165,7 +173,9 @@ impl WaitQueue {
             .settings
             .retry_deadline(WaitTimeout::Unlimited, retry_deadline.since)
             .at_most(retry_deadline.deadline);
-        let opened = core.wait_while_answered(&self.target.name, "session", &mut longer, opening).await;
+        let opened = core
+            .wait_while_answered(&self.target.name, "session", &mut longer, opening)
+            .await;
         let now = core.now();
         let failed = |error| FailureStreak::of(error, retry_deadline.since, Moment::ZERO);
         match opened.and_then(|opened| opened.map_err(failed)) {

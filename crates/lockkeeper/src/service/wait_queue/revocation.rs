@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::timeouts::Backoff;
-use crate::engine::{Answer, Cause, InFlightRequests, ConnectionKind, Release, Released, StepError};
+use crate::engine::{Answer, Cause, ConnectionKind, InFlightRequests, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::flush::Unflushed;
@@ -204,7 +204,9 @@ impl Revocation {
         self.release.unanswered = self.requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
-        let result = core.send::<Release>(ConnectionKind::Background, name, step, timeout).await;
+        let result = core
+            .send::<Release>(ConnectionKind::Background, name, step, timeout)
+            .await;
         self.release.is_uncontended = false;
         self.requests.pace.note(core.clock_now().since(sent));
         let pause = match result {

@@ -22,8 +22,9 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::engine::{
-    Answer, Cursor, Engine, ConnectionKind, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
-    Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+    Answer, ConnectionKind, Cursor, Engine, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest,
+    Release, Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
+    peek_in_batches,
 };
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
 
@@ -94,7 +95,9 @@ impl ModelEngine {
     /// Connects and reads the server's uptime, which changes nothing.
     async fn connect(&self, timeout: Duration) -> Result<(), StepError> {
         let call = self.new_call(CallKind::Connect);
-        let reply = self.send(call, timeout, |server| Ok((server.run(), server.info()))).await;
+        let reply = self
+            .send(call, timeout, |server| Ok((server.run(), server.info())))
+            .await;
         let (run, info) = reply.map_err(|error| StepError::none(error.cause))?;
         if self.options.quarantine.is_some() {
             let info = ::redis::Value::BulkString(info.into_bytes());
@@ -274,7 +277,11 @@ impl NodeEngine for ModelEngine {
         Box::pin(self.connect(self.options.response_timeout))
     }
 
-    fn run(&self, _connection_kind: ConnectionKind, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+    fn run(
+        &self,
+        _connection_kind: ConnectionKind,
+        until: Instant,
+    ) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
         Box::pin(async move {
             let timeout = until.saturating_duration_since(Instant::now());
             self.stay_connected(timeout).await?;

@@ -69,7 +69,12 @@ struct Listener {
 }
 
 /// Creates the table of a keeper's channels. A task keeps each of them subscribed.
-pub(super) fn table(link: &Link, server: &ModelServer, response_timeout: Duration, runtime: &Handle) -> Arc<SignalTable> {
+pub(super) fn table(
+    link: &Link,
+    server: &ModelServer,
+    response_timeout: Duration,
+    runtime: &Handle,
+) -> Arc<SignalTable> {
     let listener = Arc::new(Listener {
         link: link.clone(),
         server: server.clone(),

@@ -18,9 +18,9 @@ use crate::backend::session::snapshot::{Entry, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, Ensemble, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::timeouts::ReplyPace;
 use crate::base::lock;
 use crate::base::name::Name;
+use crate::base::timeouts::ReplyPace;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::simulation::{Call, CallKind, Link};
 

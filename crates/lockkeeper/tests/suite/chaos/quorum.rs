@@ -44,7 +44,10 @@ async fn run(bed: Bed) {
         may_vanish: true,
         ..Job::new(LEASE, Some(ms(1_500)))
     };
-    let mut run = Run::new(NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(), LONG_TIMEOUT);
+    let mut run = Run::new(
+        NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(),
+        LONG_TIMEOUT,
+    );
     let url = bed.forgetful_url() + "&response-timeout=300ms";
     let mut keepers = Vec::new();
     for index in 0..3 {

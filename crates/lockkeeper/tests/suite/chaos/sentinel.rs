@@ -61,7 +61,10 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
     let faults = [Fault::Force, Fault::Kill, Fault::Freeze];
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
         sleep(HEALTHY).await;
-        let master = wait_until("a master", LONG_TIMEOUT, async || group.named_master().await.ok_or("none")).await;
+        let master = wait_until("a master", LONG_TIMEOUT, async || {
+            group.named_master().await.ok_or("none")
+        })
+        .await;
         let (node, began) = (&group.nodes()[master], boot_time_ns());
         match fault {
             Fault::Force => _ = group.fail_over().await,

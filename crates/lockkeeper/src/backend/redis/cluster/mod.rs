@@ -33,8 +33,8 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::join_all;
 use crate::engine::{
-    Answer, Cause, Cursor, Engine, ConnectionKind, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
-    StepError, StepFuture, Subscription, Support, Target, Topic,
+    Answer, Cause, ConnectionKind, Cursor, Engine, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply,
+    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::{Effect, Error, Refusal};
 
@@ -176,7 +176,10 @@ impl Engine for ClusterEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        request_on(&self.shards.keeper, processes(Arc::clone(&self.shards), request, timeout))
+        request_on(
+            &self.shards.keeper,
+            processes(Arc::clone(&self.shards), request, timeout),
+        )
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {

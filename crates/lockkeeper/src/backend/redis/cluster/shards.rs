@@ -22,9 +22,9 @@ use crate::backend::redis::reply::HostAndPort;
 use crate::backend::redis::server::Server;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
-use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::base::random::HashMap;
 use crate::base::task;
+use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::engine::{Cause, Engine, StepError};
 use crate::error::Refusal;
 

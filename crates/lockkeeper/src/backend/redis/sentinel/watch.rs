@@ -13,10 +13,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
 use crate::backend::redis::reply::text;
-use crate::base::timeouts::Backoff;
-use crate::base::timeouts::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task::spawn;
+use crate::base::timeouts::Backoff;
+use crate::base::timeouts::PING_INTERVAL;
 
 /// The channel on which a sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
@@ -97,7 +97,11 @@ impl Sentinels {
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
-            let reply = timeout(self.query_timeout(), driver.multiplexed.send_packed_command(&cmd("PING"))).await;
+            let reply = timeout(
+                self.query_timeout(),
+                driver.multiplexed.send_packed_command(&cmd("PING")),
+            )
+            .await;
             if !matches!(reply, Ok(Ok(_))) {
                 break;
             }

@@ -34,7 +34,10 @@ impl Replicated {
 
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {
         let engine: &dyn Engine = &*self.engine;
-        Ok(engine.ask(ConnectionKind::Foreground, acquire.clone(), LIMIT).await?.reply)
+        Ok(engine
+            .ask(ConnectionKind::Foreground, acquire.clone(), LIMIT)
+            .await?
+            .reply)
     }
 }
 

@@ -46,7 +46,11 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
         stage.release(&target, &owner).await.unwrap();
     };
     assert_eq!(stage.counting(cycle).await.1, 2);
-    stage.engine.perform(ConnectionKind::Background, step("b"), LIMIT).await.unwrap();
+    stage
+        .engine
+        .perform(ConnectionKind::Background, step("b"), LIMIT)
+        .await
+        .unwrap();
     ours_become(&stage, 2).await;
 }
 
@@ -66,7 +70,8 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         let engine = Arc::clone(&stage.engine);
         let work = move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-            let outcome = runtime.block_on(engine.perform(ConnectionKind::Foreground, step(&format!("lock{number}")), LIMIT));
+            let outcome =
+                runtime.block_on(engine.perform(ConnectionKind::Foreground, step(&format!("lock{number}")), LIMIT));
             drop(runtime);
             outcome
         };

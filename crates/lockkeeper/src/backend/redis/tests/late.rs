@@ -99,7 +99,10 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
     // A renewal corrects the estimate and retries by itself.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let renewal = renewing(&target, &owner);
-    let answer = stage.perform_on(ConnectionKind::Background, renewal, LIMIT).await.unwrap();
+    let answer = stage
+        .perform_on(ConnectionKind::Background, renewal, LIMIT)
+        .await
+        .unwrap();
     assert_eq!(answer.reply, Renewed::Held);
 }
 

@@ -94,7 +94,10 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
                 assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
             }
             // Messages arrive in order, so an unwanted one would arrive first.
-            let message = tokio::time::timeout(LONG_TIMEOUT, messages.next()).await.unwrap().unwrap();
+            let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
+                .await
+                .unwrap()
+                .unwrap();
             assert_eq!(
                 (message.get_channel_name(), message.get_payload_bytes()),
                 (channel, &b"0"[..])
@@ -102,7 +105,10 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
         }
     }
     stage.ask::<u64>(&["PUBLISH", "end", "end"]).await;
-    let message = tokio::time::timeout(LONG_TIMEOUT, messages.next()).await.unwrap().unwrap();
+    let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(message.get_channel_name(), "end");
 }
 

@@ -33,8 +33,8 @@ use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Answer, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, ConnectionKind, Layout, Release,
-    Released, Renew, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
+    Acquire, Acquired, Answer, ConnectionKind, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout,
+    Release, Released, Renew, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
 };
 use crate::error::Error;
 

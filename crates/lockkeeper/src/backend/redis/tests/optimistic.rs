@@ -133,14 +133,18 @@ async fn no_update_is_lost_among_many() {
         worker.await.unwrap();
     }
     assert_eq!(stage.ask::<u64>(&["GET", "stock"]).await, 120);
-    wait_until("one connection for the keeper, and four kept", LONG_TIMEOUT, async || {
-        let clients = stage.server.client_list().await;
-        let ours = clients
-            .iter()
-            .filter(|client| client.name().contains(":lockkeeper-"))
-            .count();
-        if ours <= 1 + 4 { Ok(()) } else { Err(ours) }
-    })
+    wait_until(
+        "one connection for the keeper, and four kept",
+        LONG_TIMEOUT,
+        async || {
+            let clients = stage.server.client_list().await;
+            let ours = clients
+                .iter()
+                .filter(|client| client.name().contains(":lockkeeper-"))
+                .count();
+            if ours <= 1 + 4 { Ok(()) } else { Err(ours) }
+        },
+    )
     .await;
 }
 

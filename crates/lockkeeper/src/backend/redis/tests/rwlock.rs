@@ -155,7 +155,10 @@ async fn listening(stage: &Stage) -> impl futures_util::Stream<Item = redis::Msg
 }
 
 async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + Unpin)) -> (String, String) {
-    let message = tokio::time::timeout(LONG_TIMEOUT, messages.next()).await.unwrap().unwrap();
+    let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
+        .await
+        .unwrap()
+        .unwrap();
     (
         message.get_channel_name().to_owned(),
         message.get_payload::<String>().unwrap(),

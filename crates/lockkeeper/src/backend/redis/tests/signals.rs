@@ -81,7 +81,10 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
 async fn probes_are_sent_only_while_a_caller_waits() {
     let stage = Stage::on(RedisServer::start(), |config| config).await;
     let subscription = subscribed(&stage, "a").await;
-    wait_until("two probes", LONG_TIMEOUT, async || stage.server.calls("ping").await >= 2).await;
+    wait_until("two probes", LONG_TIMEOUT, async || {
+        stage.server.calls("ping").await >= 2
+    })
+    .await;
     // A probe that takes longer than a heartbeat replaces the connection.
     live(subscription.channel()).await;
     drop(subscription);

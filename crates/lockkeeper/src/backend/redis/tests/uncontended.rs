@@ -45,7 +45,11 @@ fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
 async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
     let other = connecting(&stage.server.url(), &stage.keeper).await.unwrap();
     let engine: &dyn Engine = &*other;
-    engine.ask(ConnectionKind::Background, step, LONG_TIMEOUT).await.unwrap().reply
+    engine
+        .ask(ConnectionKind::Background, step, LONG_TIMEOUT)
+        .await
+        .unwrap()
+        .reply
 }
 
 /// Most pairs are uncontended, so each further command slows down most users.
@@ -279,7 +283,11 @@ async fn a_busy_name_waits_for_replicas_only_once() {
     let config = RedisConfig::from_url(&url).unwrap();
     let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
-    let refused = engine.ask(ConnectionKind::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
+    let refused = engine.ask(
+        ConnectionKind::Background,
+        asking(&step.target, &owner()),
+        6 * LONG_TIMEOUT,
+    );
     assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
     assert_eq!(stage.server.calls("wait").await, 1);
 }

@@ -15,7 +15,10 @@ fn is_unreachable(outcome: &Result<Acquired, StepError>, effect: Effect) -> bool
 }
 
 async fn acquire_within(stage: &Stage, acquire: &Acquire, timeout: Duration) -> Result<Acquired, StepError> {
-    Ok(stage.perform_on(ConnectionKind::Foreground, acquire.clone(), timeout).await?.reply)
+    Ok(stage
+        .perform_on(ConnectionKind::Foreground, acquire.clone(), timeout)
+        .await?
+        .reply)
 }
 
 /// The caller gives up on a frozen server. The request must have no effect when the server resumes.
@@ -221,7 +224,9 @@ async fn dropped_calls_do_not_disturb_the_others() {
     stage.granted(&asking(&target, &owner())).await;
     for round in 0..200_u64 {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
-        let call = stage.engine.perform(ConnectionKind::Foreground, impatient.clone().into(), LIMIT);
+        let call = stage
+            .engine
+            .perform(ConnectionKind::Foreground, impatient.clone().into(), LIMIT);
         // untimed: the call may be dropped at any point, or not at all.
         let dropped = tokio::time::timeout(Duration::from_micros(round * 3), call)
             .await
@@ -251,5 +256,7 @@ async fn a_broken_connection_is_reported_but_a_failed_handshake_is_not() {
     let _pooled = Pool::new(&engine.server, keeper.handle(), 1).open().await.unwrap();
     assert_eq!(disconnections.notified().now_or_never(), None);
     proxy.reset_all();
-    tokio::time::timeout(LONG_TIMEOUT, disconnections.notified()).await.unwrap();
+    tokio::time::timeout(LONG_TIMEOUT, disconnections.notified())
+        .await
+        .unwrap();
 }

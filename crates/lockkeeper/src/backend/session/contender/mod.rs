@@ -31,9 +31,9 @@ use super::snapshot::{Entry, TokenBlock};
 use super::store::{SessionFuture, WatchEvent};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
+use crate::base::lock;
 use crate::base::timeouts::Backoff;
 use crate::base::timeouts::MIN_POLL_PAUSE;
-use crate::base::lock;
 use crate::engine::{Acquire, Acquired, Busy, Released, RemovalNotice, Renewed, StepError};
 
 /// For how long a retried acquire gets the last result from memory, without a request.
@@ -107,10 +107,7 @@ pub(super) enum Standing {
     /// The object is busy. The contender has an entry in the queue, unless the caller will not wait.
     ///
     /// `is_next` means that only the watched entry is ahead. Its removal then grants the lock without another read.
-    Waiting {
-        busy: Busy,
-        is_next: bool,
-    },
+    Waiting { busy: Busy, is_next: bool },
     /// The owner id holds the object, with these fencing tokens.
     Holding(TokenBlock),
 }
@@ -265,8 +262,7 @@ impl Contender {
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
             ContenderStep::Acquire(reply) => {
                 let unread = reply.send(self.acquire().await.map(|acquired| (acquired, self.stamp())));
-                self.has_unread_busy =
-                    self.step.waiting.is_none() && matches!(unread, Err(Ok((Acquired::Busy(_), _))));
+                self.has_unread_busy = self.step.waiting.is_none() && matches!(unread, Err(Ok((Acquired::Busy(_), _))));
             }
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
             ContenderStep::Renew(lease, reply) => drop(reply.send(self.renew(lease).await)),

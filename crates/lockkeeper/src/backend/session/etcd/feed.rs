@@ -22,9 +22,9 @@ use super::feed_table::{Feed, FeedTable, Feeds};
 use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::mirror::KeyMirror;
 use super::txn::end_of;
-use crate::base::timeouts::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::task;
+use crate::base::timeouts::PING_INTERVAL;
 
 impl Feeds {
     /// Returns the mirror of a name's prefix, and starts a watch for it if necessary.

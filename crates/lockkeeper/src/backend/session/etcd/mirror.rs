@@ -171,7 +171,11 @@ impl KeyMirror {
     /// Waits until `read` returns a value, which depends on events that are known to be on their way.
     ///
     /// If no event arrives within `reply_timeout`, the stream has stalled, and the mirror ends.
-    async fn catch_up<T>(&self, reply_timeout: Duration, read: impl Fn(&MirroredKeys) -> Option<T>) -> Result<T, StepError> {
+    async fn catch_up<T>(
+        &self,
+        reply_timeout: Duration,
+        read: impl Fn(&MirroredKeys) -> Option<T>,
+    ) -> Result<T, StepError> {
         loop {
             let progress = self.progress.notified();
             {
@@ -183,7 +187,9 @@ impl KeyMirror {
             }
             // This timeout does not apply while the keys are loading, because those requests have timeouts of their
             // own.
-            if timeout(reply_timeout, progress).await.is_err() && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_)) {
+            if timeout(reply_timeout, progress).await.is_err()
+                && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_))
+            {
                 self.end(StepError::none(Cause::NoReply("watch event".to_owned(), reply_timeout)));
             }
         }

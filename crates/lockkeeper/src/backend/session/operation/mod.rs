@@ -34,12 +34,12 @@ use super::{SessionEngine, barrier, record, reply_of};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::timeouts::Backoff;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
+use crate::base::timeouts::Backoff;
 use crate::engine::{Action, BarrierAction, InFlightRequests, Operation, Outcome, StepError};
 use crate::error::Effect;
 

@@ -12,8 +12,8 @@ use tokio::time;
 
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
-use crate::base::timeouts::{MAX_REQUEST_TIMEOUT, hedge_delay};
 use crate::base::lock;
+use crate::base::timeouts::{MAX_REQUEST_TIMEOUT, hedge_delay};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;

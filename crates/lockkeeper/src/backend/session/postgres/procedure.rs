@@ -56,7 +56,11 @@ impl ProcedureCall {
     }
 
     /// Calls the procedure, and returns its JSON reply. For `flush_lock`, see the field of `CallQueue` with that name.
-    pub(super) async fn run(&self, connection: &PostgresConnection, flush_lock: Option<i64>) -> Result<String, StepError> {
+    pub(super) async fn run(
+        &self,
+        connection: &PostgresConnection,
+        flush_lock: Option<i64>,
+    ) -> Result<String, StepError> {
         let mut values: Vec<(&(dyn ToSql + Sync), _)> = vec![(&flush_lock, Type::INT8)];
         values.extend(
             self.arguments

@@ -28,11 +28,11 @@ use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
-use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::base::timeouts::PING_INTERVAL;
 use crate::base::lock;
 use crate::base::random::HashMap;
 use crate::base::task;
+use crate::base::timeouts::NO_REPLY_AFTER;
+use crate::base::timeouts::PING_INTERVAL;
 use crate::connect::ServerStream;
 use crate::engine::{SessionProof, StepError};
 

@@ -12,7 +12,9 @@ use super::moves::{Move, Moves, PROCESS, fair_waiters};
 use super::sides::Sides;
 use super::tally::Tally;
 use crate::backend::recipes::keys::CLOCK_KEY;
-use crate::engine::{Acquired, Cause, Engine, Inspect, ConnectionKind, Notice, Reply, Step, StepError, Subscription, Target};
+use crate::engine::{
+    Acquired, Cause, ConnectionKind, Engine, Inspect, Notice, Reply, Step, StepError, Subscription, Target,
+};
 
 /// Only replies are compared, however long a busy machine takes for them.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
@@ -118,7 +120,11 @@ impl<'a> Walk<'a> {
     async fn step(&mut self, step: &Step, moves: &mut Moves) -> Result<(), Disagreement> {
         // The step alone then decides whether the cheap requests are tried.
         self.sides.redis.forget_contention();
-        let reported = self.sides.redis.perform(ConnectionKind::Foreground, step.clone(), LONG_TIMEOUT).await;
+        let reported = self
+            .sides
+            .redis
+            .perform(ConnectionKind::Foreground, step.clone(), LONG_TIMEOUT)
+            .await;
         let mut expected_step = step.clone();
         (self.altered)(&mut expected_step);
         let expected = self.sides.expected(expected_step);

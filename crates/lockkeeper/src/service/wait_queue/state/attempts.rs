@@ -19,11 +19,11 @@ use std::time::Duration;
 use super::QueueState;
 use super::next::{DispatcherPause, LastBusyReply};
 use crate::base::clock::Moment;
-use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline, RETRY_WINDOW};
+use crate::base::timeouts::{NO_REPLY_AFTER, RETRY_WINDOW, RetryDeadline};
 use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::{Effect, Error};
 use crate::service::Settings;
-use crate::service::attempt::{Attempt, WaitTimeout, Grant, Request};
+use crate::service::attempt::{Attempt, Grant, Request, WaitTimeout};
 use crate::service::hold::HoldState;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::waiter::LocalWaiter;
@@ -167,7 +167,11 @@ impl QueueState {
     /// rest of that time. For example, 7 seconds into an outage, it gets 3 of the default 10 seconds.
     pub(crate) fn retry_deadline(&self, request: &Request, settings: &Settings, now: Moment) -> RetryDeadline {
         let mut silence = settings.unreachable_after;
-        if let Some(failures) = self.failures.as_ref().filter(|_| request.wait_timeout == WaitTimeout::Unlimited) {
+        if let Some(failures) = self
+            .failures
+            .as_ref()
+            .filter(|_| request.wait_timeout == WaitTimeout::Unlimited)
+        {
             // Use the time that is left until the server counts as unreachable. If that is almost nothing, allow a
             // little more, so that a server that has recovered can still reply.
             silence = failures.since().plus(silence).since(now);

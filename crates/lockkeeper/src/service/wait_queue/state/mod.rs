@@ -28,7 +28,7 @@ use crate::engine::object::LocalCallers;
 use crate::engine::{Released, Target};
 use crate::error::Error;
 use crate::service::Settings;
-use crate::service::attempt::{Attempt, WaitTimeout, Request};
+use crate::service::attempt::{Attempt, Request, WaitTimeout};
 use crate::service::hold::{Hold, HoldState};
 use crate::service::retry::FailureStreak;
 

@@ -61,15 +61,9 @@ struct CallRow<T> {
 #[serde(untagged)]
 enum ConditionRow {
     /// The name has no entries.
-    Empty {
-        name: String,
-        if_empty: bool,
-    },
+    Empty { name: String, if_empty: bool },
     /// The name's record has this version, where 0 stands for no record.
-    Record {
-        name: String,
-        version: u64,
-    },
+    Record { name: String, version: u64 },
     /// The entry exists.
     Exists(RowKey),
 }

@@ -12,7 +12,10 @@ use crate::fixture::{Bed, LONG_TIMEOUT, SOON, ms, spawn, until};
 
 /// A holder on a frozen server.
 async fn stuck(flush_timeout: Duration) -> (Bed, Keeper, MutexGuard) {
-    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_timeout(flush_timeout));
+    let (bed, builder) = (
+        Bed::new(Layout::Redisson),
+        Keeper::builder().flush_timeout(flush_timeout),
+    );
     let keeper = builder.connect(&bed.server().url()).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     bed.server().freeze();

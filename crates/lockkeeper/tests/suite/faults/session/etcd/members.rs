@@ -49,7 +49,10 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     locking.await.unwrap().unwrap().unlock().await.unwrap();
     let before = transactions().await;
     relay.release();
-    wait_until("the late transaction", LONG_TIMEOUT, async || transactions().await > before).await;
+    wait_until("the late transaction", LONG_TIMEOUT, async || {
+        transactions().await > before
+    })
+    .await;
     drop(keeper.mutex("a").try_lock().await.unwrap());
 }
 

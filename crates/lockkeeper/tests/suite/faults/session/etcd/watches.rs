@@ -20,7 +20,10 @@ async fn a_holder_learns_of_its_revoked_lease_and_gets_a_new_one() {
     let waiter = enqueue(&other, "a").await;
     revoke(server, &stored_keys(server, &format!("{root}/a/"))[0]);
     assert!(waiter.await.unwrap().unwrap().token() > guard.token());
-    assert_eq!(timeout(LONG_TIMEOUT, guard.lost()).await.unwrap(), LossReason::GoneOnServer);
+    assert_eq!(
+        timeout(LONG_TIMEOUT, guard.lost()).await.unwrap(),
+        LossReason::GoneOnServer
+    );
     drop(holder.mutex("b").try_lock().await.unwrap());
 }
 

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
 
-use super::{Duration, Lease, LONG_TIMEOUT, enqueue, is_busy, lock, mutex, quiet, site, try_connect};
+use super::{Duration, LONG_TIMEOUT, Lease, enqueue, is_busy, lock, mutex, quiet, site, try_connect};
 use crate::fixture::{soon, spawn};
 
 /// Part of each request that adds the entry of a mutex.
@@ -122,7 +122,10 @@ async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
     // The keeper cannot end the generation while a commit of that generation runs.
     let generations = "SELECT max(generation) FROM lockkeeper.session";
     let before = keeper.round_trips();
-    wait_until("several attempts", LONG_TIMEOUT, async || keeper.round_trips() > before + 1).await;
+    wait_until("several attempts", LONG_TIMEOUT, async || {
+        keeper.round_trips() > before + 1
+    })
+    .await;
     assert_eq!(site.sql(generations).await, ["0"]);
     drop(stall);
     drop(lock(&quiet(&site.url()).await, "a").await);
@@ -170,10 +173,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
                 is_inside.store(false, Ordering::SeqCst);
                 guard.unlock().await.unwrap();
                 let tried = keeper.mutex(["a", "b", "c"][round % 3]).try_lock().await;
-                assert!(
-                    tried.as_ref().err().is_none_or(lockkeeper::Error::is_busy),
-                    "{tried:?}"
-                );
+                assert!(tried.as_ref().err().is_none_or(lockkeeper::Error::is_busy), "{tried:?}");
                 drop(tried);
                 drop(
                     keeper

@@ -140,7 +140,10 @@ async fn retries_leave_few_backends_waiting_for_the_standby() {
     let before = keeper.round_trips();
     let locking = lock(&keeper, "a");
     let outage = async {
-        wait_until("several retries", LONG_TIMEOUT, async || keeper.round_trips() > before + 4).await;
+        wait_until("several retries", LONG_TIMEOUT, async || {
+            keeper.round_trips() > before + 4
+        })
+        .await;
         assert_eq!(client.sql(&format!("SELECT count(*) {WAITING}")).await, ["1"]);
         standby.upstream().release();
     };

@@ -30,7 +30,10 @@ fn heap_kib() -> i32 {
 #[test(worker)]
 async fn enqueue_waiters() {
     let url = env::var(URL_VARIABLE).unwrap();
-    let (keeper, client) = (connect(&url).await, Client::connector().with_session_timeout(LONG_TIMEOUT));
+    let (keeper, client) = (
+        connect(&url).await,
+        Client::connector().with_session_timeout(LONG_TIMEOUT),
+    );
     let client = client.connect(url.trim_start_matches("zookeeper://")).await.unwrap();
     let (name, path) = (long_name(), format!("/{}", long_name()));
     let _guard = keeper.fair_mutex(&name).lock().await.unwrap();
@@ -39,7 +42,10 @@ async fn enqueue_waiters() {
     for count in 1..=WAITERS {
         let mutex = keeper.fair_mutex(&name);
         spawn(async move { mutex.lock().await });
-        wait_until("the next waiter", LONG_TIMEOUT, async || children().await == first + count).await;
+        wait_until("the next waiter", LONG_TIMEOUT, async || {
+            children().await == first + count
+        })
+        .await;
     }
     println!("{}", (heap_kib() - before) / WAITERS);
 }
