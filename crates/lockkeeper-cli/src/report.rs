@@ -170,12 +170,27 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         },
         holders,
         waiters: waiters.collect(),
-        counts: found.counts.clone(),
+        counts: counts_of(found),
         mark: found
             .mark
             .map(|start| humantime::format_rfc3339_seconds(start).to_string()),
         token: found.token.map(lockkeeper::Token::get),
     }
+}
+
+/// The numbers that the inspected kind of object has, under their names in the output.
+fn counts_of(found: &Inspection) -> BTreeMap<&'static str, i64> {
+    let of_barrier = |count| found.parties().and(count);
+    let counts = [
+        ("available", found.available_permits()),
+        ("acquired", found.acquired_permits().map(i64::from)),
+        ("count", found.latch_count().map(i64::from).or(found.number())),
+        ("parties", found.parties().map(i64::from)),
+        ("waiting", of_barrier(found.waiting.len().try_into().ok())),
+        ("broken", of_barrier(Some(found.is_broken().into()))),
+    ];
+    let known = counts.into_iter().filter_map(|(name, count)| Some((name, count?)));
+    known.collect()
 }
 
 /// The name of a layout on the command line and in the output.

@@ -39,8 +39,8 @@
 //!
 //! [`Keeper`] is the client and creates all objects:
 //!
-//! - For mutual exclusion: [`Mutex`] (also [fair](Keeper::fair_mutex), [fenced](Keeper::fenced_mutex) or
-//!   [spinning](Keeper::spin_mutex)) and [`RwLock`].
+//! - For mutual exclusion: [`Mutex`] (also [fair](Keeper::fair_mutex) or [spinning](Keeper::spin_mutex)) and
+//!   [`RwLock`]. Every mutex has fencing tokens.
 //! - For several locks: [`MultiLock`] acquires all of them, and [`AnyMutex`] any one that is free.
 //! - To limit concurrency: [`Semaphore`] and [`CountingSemaphore`].
 //! - To wait for other processes: [`CountDownLatch`] and [`Barrier`].
@@ -92,6 +92,12 @@
 //!   [another provider](guide::security#the-cryptography-provider).
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.
+//!
+//! # Stability
+//!
+//! Everything in this documentation follows semantic versioning, except for the wording of messages. A few more items
+//! are public only because the CLI or the tests need them. They are hidden from the documentation and marked as
+//! *unstable* in the source, and any release may change or remove them.
 
 // Some items in the shared modules are used only by the Redis back end or by the doctor. A build without those features
 // would report them as unused. The builds that have both features still check them.
@@ -101,8 +107,6 @@
 #[cfg(test)]
 #[macro_use]
 extern crate lockkeeper_testkit;
-#[cfg(test)]
-extern crate lockkeeper_testkit_core as core;
 
 pub mod guide;
 pub mod postgres;
@@ -132,7 +136,7 @@ pub use base::token::Token;
 pub use connect::credentials::Credentials;
 #[cfg(feature = "doctor")]
 pub use doctor::report::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
-pub use engine::{Holder, Inspection, Layout};
+pub use engine::{Holder, Inspection, Layout, NodeInspection};
 pub use error::{Effect, Error, InvalidInput, LossReason, NodeOutcome, Refusal, TlsFault};
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, ManualClock, Scan, Stats, StoreUrl};
 pub use object::*;

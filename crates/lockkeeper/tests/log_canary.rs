@@ -4,7 +4,6 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
-extern crate lockkeeper_testkit_core as core;
 
 #[path = "suite/fixture/events.rs"]
 mod events;

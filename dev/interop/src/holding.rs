@@ -71,7 +71,7 @@ impl Kind {
         }
         Ok(match self {
             Self::Mutex => Hold::Mutex(with_options!(keeper.mutex(name)).lock().await?),
-            Self::Fenced => Hold::Mutex(with_options!(keeper.fenced_mutex(name)).lock().await?),
+            Self::Fenced => Hold::Mutex(with_options!(keeper.redisson_fenced_mutex(name)).lock().await?),
             Self::Spin => Hold::Mutex(with_options!(keeper.spin_mutex(name)).lock().await?),
             Self::Fair => Hold::Mutex(with_options!(keeper.fair_mutex(name)).lock().await?),
             Self::Read => Hold::Read(with_options!(keeper.rwlock(name)).read().await?),

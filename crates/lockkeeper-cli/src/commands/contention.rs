@@ -201,8 +201,8 @@ fn obstacle(request: &LockRequest, found: &Inspection) -> Option<String> {
         }
         LockType::Write => (found.is_held(), "readers or another writer hold it"),
         LockType::Permit(_) => {
-            let available = found.counts.get("available").or(found.counts.get("count"));
-            (available.is_some_and(|count| *count <= 0), "no permit is available")
+            let available = found.available_permits().or(found.number());
+            (available.is_some_and(|count| count <= 0), "no permit is available")
         }
     };
     applies.then(|| holders.map_or_else(|| rule.to_owned(), |holders| format!("{rule}; held by {holders}")))

@@ -79,7 +79,7 @@ impl Campaign<'_> {
         };
         let is_unconfirmed = match holder.finish() {
             Some(Ok(_)) => false,
-            Some(Err(Error::Lost(reason))) => reason == LossReason::GoneOnServer,
+            Some(Err(Error::Lost { reason, .. })) => reason == LossReason::GoneOnServer,
             _ => true,
         };
         if was_held && !was_lost && is_unconfirmed {

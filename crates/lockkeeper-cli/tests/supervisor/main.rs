@@ -5,7 +5,6 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
-extern crate lockkeeper_testkit_core as core;
 
 mod descendants;
 mod guardian;

@@ -20,8 +20,8 @@ use std::fmt;
 pub enum ObjectKind {
     /// [`Keeper::mutex`](crate::Keeper::mutex), in either layout.
     Mutex,
-    /// [`Keeper::fenced_mutex`](crate::Keeper::fenced_mutex).
-    FencedMutex,
+    /// [`Keeper::redisson_fenced_mutex`](crate::Keeper::redisson_fenced_mutex).
+    RedissonFencedMutex,
     /// [`Keeper::fair_mutex`](crate::Keeper::fair_mutex).
     FairMutex,
     /// [`Keeper::job`](crate::Keeper::job).
@@ -50,7 +50,7 @@ impl ObjectKind {
     pub const fn has_holders(self) -> bool {
         match self {
             Self::Mutex
-            | Self::FencedMutex
+            | Self::RedissonFencedMutex
             | Self::FairMutex
             | Self::Job
             | Self::RwLock
@@ -64,7 +64,7 @@ impl ObjectKind {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Mutex => "mutex",
-            Self::FencedMutex => "fenced mutex",
+            Self::RedissonFencedMutex => "Redisson fenced mutex",
             Self::FairMutex => "fair mutex",
             Self::Job => "job",
             Self::RwLock => "read-write lock",

@@ -13,6 +13,9 @@ use crate::error::{Error, InvalidInput};
 /// The shortest lease accepted, before the rule on drift and margin is applied.
 const MIN_LEASE: Duration = Duration::from_millis(10);
 
+/// The default margin of all leases up to 200 ms.
+const MIN_DEFAULT_MARGIN: Duration = Duration::from_millis(20);
+
 /// The longest lease accepted. It bounds how long a crashed holder can block a name.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -38,8 +41,9 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// ```
 ///
 /// A lease must be between 10 milliseconds and 24 hours. It must also be more than twice the time reserved for clock
-/// drift and the [margin](crate::Mutex::margin). Otherwise the call fails with [`Error::Invalid`] before any request is
-/// sent. The key's expiry is rounded up to whole milliseconds, but the holder's deadline is not.
+/// drift and the [margin](crate::Mutex::margin), so with the default margin it must be at least 45 milliseconds.
+/// Otherwise the call fails with [`Error::Invalid`] before any request is sent. The key's expiry is rounded up to whole
+/// milliseconds, but the holder's deadline is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
     duration: Duration,
@@ -79,21 +83,18 @@ impl Lease {
 
     /// Validates the lease, and computes how much of it is reserved. `margin` is the user's margin, if one was set.
     pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, Error> {
-        if self.duration < MIN_LEASE {
-            let detail = format!("{:?} is too short, the minimum is {MIN_LEASE:?}", self.duration);
-            return Err(Error::invalid(InvalidInput::Lease, detail));
-        }
         if self.duration > MAX_LEASE {
             let detail = format!("{:?} is too long, the maximum is {MAX_LEASE:?}", self.duration);
             return Err(Error::invalid(InvalidInput::Lease, detail));
         }
         let reserved = drift(self.duration).saturating_add(margin.unwrap_or_else(|| default_margin(self.duration)));
-        if self.duration <= reserved.saturating_mul(2) {
-            let detail = format!(
-                "drift and margin reserve {reserved:?} of {:?}, which is half or more; set a longer lease or a \
-                 smaller margin",
-                self.duration
-            );
+        if self.duration < MIN_LEASE || self.duration <= reserved.saturating_mul(2) {
+            let shortest = shortest_lease(margin.unwrap_or(MIN_DEFAULT_MARGIN));
+            let advice = match margin {
+                Some(margin) => format!(" for a margin of {margin:?}; use at least {shortest:?}, or a smaller margin"),
+                None => format!("; use at least {shortest:?}"),
+            };
+            let detail = format!("{:?} is too short{advice}", self.duration);
             return Err(Error::invalid(InvalidInput::Lease, detail));
         }
         Ok(Terms {
@@ -147,7 +148,15 @@ fn drift(lease: Duration) -> Duration {
 
 /// A tenth of the lease, at least 20 ms, at most a second.
 fn default_margin(lease: Duration) -> Duration {
-    (lease / 10).clamp(Duration::from_millis(20), Duration::from_secs(1))
+    (lease / 10).clamp(MIN_DEFAULT_MARGIN, Duration::from_secs(1))
+}
+
+/// The shortest lease in whole milliseconds that is more than twice its drift allowance plus `margin`.
+fn shortest_lease(margin: Duration) -> Duration {
+    // This solves `lease > 2 * (lease / 100 + constant)` for the lease.
+    let constant = drift(Duration::ZERO).saturating_add(margin);
+    let too_short = constant.saturating_mul(200) / 98;
+    Duration::from_millis(whole_milliseconds(too_short.saturating_add(Duration::from_micros(1)))).max(MIN_LEASE)
 }
 
 /// Converts a duration to milliseconds, rounding up.
@@ -166,10 +175,20 @@ mod tests {
         let terms = |duration| Lease::fixed(duration).terms(None);
         assert_invalid(terms(Duration::ZERO), "lease: 0ns is too short");
         assert_invalid(terms(Duration::from_micros(400)), "lease: 400µs is too short");
-        assert_invalid(terms(Duration::from_millis(20)), "lease: drift and margin");
+        assert_invalid(terms(Duration::from_millis(10)), "10ms is too short; use at least 45ms");
         assert_invalid(terms(Duration::MAX), "is too long");
         let second = Lease::fixed(Duration::from_secs(1));
-        assert_invalid(second.terms(Some(Duration::MAX)), "lease: drift and margin");
+        assert_invalid(second.terms(Some(Duration::MAX)), "or a smaller margin");
+    }
+
+    #[test]
+    fn the_advised_lease_is_the_shortest_that_works() {
+        for margin in (0..2_000).map(Duration::from_millis) {
+            let works = |duration| Lease::fixed(duration).terms(Some(margin)).is_ok();
+            let shortest = shortest_lease(margin);
+            assert!(works(shortest) && !works(shortest - Duration::from_millis(1)), "{margin:?}");
+        }
+        assert!(Lease::fixed(Duration::from_millis(45)).terms(None).is_ok());
     }
 
     #[test]

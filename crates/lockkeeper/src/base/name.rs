@@ -30,7 +30,7 @@ pub(crate) const MARK_SUFFIX: &str = ":lockkeeper_mark";
 /// The advice in the error for an invalid name.
 ///
 /// A changed name is a different lock. If one client kept the old name, it and the others could hold at the same time.
-const RENAME: &str = "stop every client that uses it, and then change it in all of them";
+const RENAME: &str = "correct it in all clients alike, because another spelling is another lock";
 
 /// What a keeper puts before each name on the server. It is empty by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -153,8 +153,7 @@ fn check_name(text: &str) -> Result<(), Error> {
     }
     Error::check_length(InvalidInput::Name, text, MAX_NAME_BYTES)?;
     if !braces_keep_one_slot(text) {
-        let why = "its braces are not a valid hash tag as in {orders}:42, so a cluster would put its helper keys in \
-                   another slot";
+        let why = format!("{text:?} has empty or unmatched braces, but they must enclose some text, as in {{orders}}:42");
         return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())
@@ -174,12 +173,12 @@ pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
         return Ok(());
     };
     if before.is_empty() && after.is_empty() {
-        let why = format!("it would share the queue and other helper keys of the name {tag:?}; {RENAME}");
+        let why = format!("{key:?} would share the queue and other helper keys of the name {tag:?}; {RENAME}");
         return Err(Error::invalid(InvalidInput::Name, why));
     }
     let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());
     if after.ends_with(":timeout") || without_number.ends_with(":rwlock_timeout:") {
-        let why = "after a hash tag, :timeout and :rwlock_timeout:N end the helper keys of other names";
+        let why = format!("{key:?} is reserved, because after braces, :timeout and :rwlock_timeout:N end helper keys");
         return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())
@@ -255,7 +254,7 @@ mod tests {
     #[test]
     fn names_that_would_split_are_rejected() {
         for bad in ["a{b", "a}b", "}x", "{}", "{}a{b}", "x{"] {
-            assert_invalid(Name::new(bad), "name: its braces");
+            assert_invalid(Name::new(bad), &format!("name: {bad:?} has empty or unmatched braces"));
         }
         assert_invalid(Name::new(""), "name: it is empty");
         assert_invalid(Name::new(&"x".repeat(513)), "name: it has 513 bytes");
@@ -294,7 +293,7 @@ mod tests {
     fn a_name_must_be_valid_with_and_without_its_prefix() {
         let shop = Prefix::new("{shop}:").unwrap();
         assert_invalid(shop.name(""), "name: it is empty");
-        assert_invalid(shop.name("a}b"), "name: its braces");
+        assert_invalid(shop.name("a}b"), "unmatched braces");
         assert_invalid(shop.name(&"x".repeat(506)), "name: with its prefix it has 513 bytes");
         assert!(shop.name(&"x".repeat(505)).is_ok());
     }
@@ -303,8 +302,8 @@ mod tests {
     fn the_whole_key_decides_whether_a_name_is_reserved() {
         let name = |prefix, text| Prefix::new(prefix).unwrap().name(text);
         assert_invalid(Prefix::new("lockkeeper_clock:"), "prefix: keys that start with");
-        assert_invalid(name("{shop}:", "job:timeout"), "name: after a hash tag");
-        assert_invalid(name("", "{job}"), "name: it would share");
+        assert_invalid(name("{shop}:", "job:timeout"), "is reserved, because after braces");
+        assert_invalid(name("", "{job}"), "name: \"{job}\" would share");
         assert_invalid(name("", "job:lockkeeper_mark"), "name: names that end with");
         for (prefix, text) in [
             ("", "job:timeout"),
@@ -322,7 +321,7 @@ mod tests {
     fn a_rejected_name_must_change_in_every_client() {
         for text in ["{job}", "{a}:timeout", "lockkeeper_jobs:a", "a{b"] {
             let error = Prefix::default().name(text).unwrap_err().to_string();
-            assert!(error.contains("stop every client that uses it"), "{error}");
+            assert!(error.contains("in all clients alike"), "{error}");
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::error::{Error, InvalidInput};
+
 /// A fencing token, with which a resource rejects late writes of former holders.
 ///
 /// The tokens of a name strictly increase from grant to grant, across all processes. Store the highest token seen with
@@ -11,8 +13,9 @@ use std::fmt;
 /// lost. PostgreSQL uses its clock too. On etcd and ZooKeeper they follow the numbers of transactions, and are usually
 /// far lower.
 ///
-/// SQL databases have signed integers, so bind `i64::from(token)`. With the feature `serde`, a token is serialized as a
-/// number.
+/// SQL databases have signed integers, so bind `i64::from(token)`. `Token::try_from` turns a stored `u64` or `i64` back
+/// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. With the feature
+/// `serde`, a token is serialized as a number.
 ///
 /// ```
 /// # tokio_test_like(async {
@@ -20,7 +23,8 @@ use std::fmt;
 /// let first = keeper.mutex("lock:report").lock().await?.token();
 /// let second = keeper.mutex("lock:report").lock().await?.token();
 /// assert!(second > first);
-/// assert!(i64::from(second) > i64::from(first));
+/// let stored = i64::from(first);
+/// assert_eq!(lockkeeper::Token::try_from(stored)?, first);
 /// # Ok::<(), lockkeeper::Error>(()) });
 /// # fn tokio_test_like<F: Future<Output = Result<(), lockkeeper::Error>>>(work: F) {
 /// #     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work).unwrap();
@@ -62,6 +66,30 @@ impl From<Token> for i64 {
     }
 }
 
+impl TryFrom<u64> for Token {
+    type Error = Error;
+
+    fn try_from(value: u64) -> Result<Self, Error> {
+        match value {
+            1..Self::LIMIT => Ok(Self(value)),
+            _ => Err(out_of_range(value)),
+        }
+    }
+}
+
+impl TryFrom<i64> for Token {
+    type Error = Error;
+
+    fn try_from(value: i64) -> Result<Self, Error> {
+        u64::try_from(value).map_err(|_| out_of_range(value))?.try_into()
+    }
+}
+
+fn out_of_range(value: impl fmt::Display) -> Error {
+    let detail = format!("it must be positive and below 2^53, but is {value}");
+    Error::invalid(InvalidInput::Token, detail)
+}
+
 #[cfg(feature = "serde")]
 impl serde::Serialize for Token {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -72,17 +100,29 @@ impl serde::Serialize for Token {
 #[cfg(feature = "serde")]
 impl<'de> serde::Deserialize<'de> for Token {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match u64::deserialize(deserializer)? {
-            value @ 1..Self::LIMIT => Ok(Self(value)),
-            _ => Err(serde::de::Error::custom(
-                "a fencing token must be positive and below 2^53",
-            )),
-        }
+        Self::try_from(u64::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Token;
+    use lockkeeper_testkit::assert_invalid;
+
+    #[test]
+    fn a_token_is_rebuilt_only_from_a_number_in_its_range() {
+        for value in [1, Token::LIMIT - 1] {
+            let token = Token::try_from(value).unwrap();
+            assert_eq!((token.get(), Token::try_from(i64::from(token))), (value, Ok(token)));
+        }
+        for value in [-1_i64, 0, 1 << 53] {
+            assert_invalid(Token::try_from(value), &format!("but is {value}"));
+        }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Race {
     /// How long a silent candidate delays the next one.
     pub(crate) stagger: Duration,
     /// After this time, a silent candidate gets an additional attempt. The earlier one may have been lost in an outage.
-    pub(crate) repeat_after: Duration,
+    pub(crate) retry_after: Duration,
     /// The timeout of the whole race.
     pub(crate) timeout: Duration,
 }
@@ -37,7 +37,7 @@ impl Race {
     pub(crate) const fn staggered(stagger: Duration) -> Self {
         Self {
             stagger,
-            repeat_after: Duration::MAX,
+            retry_after: Duration::MAX,
             timeout: Duration::MAX,
         }
     }
@@ -66,7 +66,7 @@ impl Race {
             let unstarted = due.len() - 1;
             if due[next] <= now {
                 running.push(attempt(next).map(move |result| (next, result)));
-                due[next] = now.saturating_add(self.repeat_after.max(MIN_POLL_PAUSE));
+                due[next] = now.saturating_add(self.retry_after.max(MIN_POLL_PAUSE));
                 due.extend((next == unstarted).then_some(now + self.stagger));
                 continue;
             }
@@ -113,7 +113,7 @@ mod tests {
     async fn attempts(errors: &[Option<StepError>]) -> Vec<(usize, u128)> {
         let race = Race {
             stagger: Duration::from_millis(200),
-            repeat_after: Duration::from_millis(500),
+            retry_after: Duration::from_millis(500),
             timeout: Duration::from_millis(650),
         };
         let began = Instant::now();

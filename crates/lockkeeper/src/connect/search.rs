@@ -14,7 +14,7 @@ use crate::engine::{Cause, StepError};
 
 /// A [`Race`] between the hosts, and within each host a race between its addresses.
 ///
-/// Each attempt on a host resolves its name again. `stagger`, `repeat_after` and `timeout` are as in [`Race`].
+/// Each attempt on a host resolves its name again. `stagger`, `retry_after` and `timeout` are as in [`Race`].
 pub(crate) struct HostSearch<'a> {
     pub(crate) hosts: &'a [(String, u16)],
     /// The address of the previous connection. It is tried last, because it has probably just failed.
@@ -22,7 +22,7 @@ pub(crate) struct HostSearch<'a> {
     /// The index of the host to begin with, if there is no `previous` address.
     pub(crate) first: usize,
     pub(crate) stagger: Duration,
-    pub(crate) repeat_after: Duration,
+    pub(crate) retry_after: Duration,
     pub(crate) timeout: Duration,
 }
 
@@ -34,7 +34,7 @@ impl<'a> HostSearch<'a> {
             previous: None,
             first: 0,
             stagger: Duration::from_millis(50),
-            repeat_after: Duration::MAX,
+            retry_after: Duration::MAX,
             timeout: Duration::MAX,
         }
     }
@@ -49,7 +49,7 @@ impl<'a> HostSearch<'a> {
     ) -> Result<T, StepError> {
         let race = Race {
             stagger: self.stagger,
-            repeat_after: self.repeat_after,
+            retry_after: self.retry_after,
             timeout: self.timeout,
         };
         // The first error that is not transient, such as a wrong password. It is kept here because a host's race does

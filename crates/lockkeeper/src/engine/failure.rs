@@ -10,7 +10,7 @@ use super::Target;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
+use crate::error::{Effect, Error, LossReason, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
 
 /// Formats the message for a [`Cause::NoReply`].
 pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
@@ -209,6 +209,7 @@ impl StepError {
             }
             Cause::Tls(fault, detail) => Error::Tls { fault, detail },
             Cause::Refused(refusal, detail) => Error::Refused {
+ name,
                 refusal,
                 detail,
                 effect,
@@ -220,10 +221,10 @@ impl StepError {
                 nodes,
                 effect,
             },
-            Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
+            Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { name, confirmed, wanted },
             Cause::Quarantined { left } => unreachable(format!("the node has restarted, and votes again in {left:?}")),
             Cause::Invalid(error) => *error,
-            Cause::NotHeld => Error::GONE,
+            Cause::NotHeld => Error::lost(&name.unwrap_or_default(), LossReason::GoneOnServer),
         }
     }
 }

@@ -3,7 +3,6 @@
 //! An engine builds an [`Inspection`] as the reply to the step `Inspect`. Users get it from `Keeper::inspect` and from
 //! scans, and the services use it to name the holder in the message of a timeout.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -25,8 +24,8 @@ pub struct Inspection {
     pub name: String,
     /// The kind of object. `None` if nothing is stored for the name.
     ///
-    /// A fair mutex without waiters, a fenced mutex and a running job are all reported as a mutex. The kind is
-    /// [`ObjectKind::Job`] if the name has only a [`mark`](Self::mark).
+    /// A fair mutex without waiters, Redisson's fenced mutex and a running job are all reported as a mutex. The kind
+    /// is [`ObjectKind::Job`] if the name has only a [`mark`](Self::mark).
     ///
     /// Semaphores and latches are both stored as integers. Their kind is known if Lockkeeper set them within the last
     /// day, or if leased permits are held. Otherwise the kind is [`ObjectKind::Number`].
@@ -53,31 +52,53 @@ pub struct Inspection {
     pub waiting: Vec<Holder>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,
-    /// Counters that depend on the kind.
-    ///
-    /// - Semaphore: `available` and `acquired`.
-    /// - Latch: `count`.
-    /// - Barrier: `parties`, `waiting` and `broken` (0 or 1).
-    pub counts: BTreeMap<&'static str, i64>,
+    pub(crate) counts: Counts,
     /// The last fencing token reserved for the exclusive holder. For an election with a leader, the current term.
     ///
-    /// A free name has one only if a fenced mutex has used it. PostgreSQL and ZooKeeper have one only for a mutex or an
-    /// election, and etcd only for an election.
+    /// A free name has one only if Redisson's fenced mutex has used it. PostgreSQL and ZooKeeper have one only for a
+    /// mutex or an election, and etcd only for an election.
     pub token: Option<Token>,
-    /// The host and port of each node of a quorum, with the holders on it, or `None` if the node did not reply.
+    /// What each node of a quorum has stored for the name.
     ///
     /// It is empty on other deployments. The other fields show the majority's view.
-    pub nodes: Vec<(String, Option<Vec<Holder>>)>,
+    pub nodes: Vec<NodeInspection>,
     /// Whether the value is probably application data. It has the type of a lock, but not the contents of one.
     ///
     /// A scan skips such a name.
     pub(crate) may_be_data: bool,
 }
 
+/// The numbers that some kinds of object have. The methods of [`Inspection`] return them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) available_permits: Option<i64>,
+    pub(crate) acquired_permits: Option<i64>,
+    /// The count of a latch, or an integer of unknown purpose.
+    pub(crate) number: Option<i64>,
+    pub(crate) parties: Option<i64>,
+    pub(crate) is_broken: bool,
+}
+
+/// Converts a stored count to the type of the public API. Another client may have stored any number, so this saturates.
+pub(crate) fn public_count(stored: i64) -> u32 {
+    stored.max(0).try_into().unwrap_or(u32::MAX)
+}
+
+/// The view that one node of a quorum has of an [inspected](Inspection::nodes) name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeInspection {
+    /// The node's host and port.
+    pub address: String,
+    /// The holders on this node. `None` if it did not reply.
+    pub holders: Option<Vec<Holder>>,
+}
+
 /// A holder of an inspected object, or a [waiter](Inspection::waiting) for it.
 ///
-/// `Display` prints what is known, but never the owner id: `orders on web-7 (pid 4211) for 31s, not connected`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// `Display` prints what is known, but never the owner id: `orders on web-7 (pid 4211) for 31s, not connected`. `Debug`
+/// prints a hash in place of the owner id.
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {
     /// The owner id. It is enough to release the lock, so keep it out of logs.
@@ -112,6 +133,57 @@ impl Inspection {
     #[must_use]
     pub const fn is_held(&self) -> bool {
         !self.holders.is_empty()
+    }
+
+    /// The available permits of either kind of semaphore, which may be negative.
+    ///
+    /// `None` for other objects, and for a semaphore whose number of permits is not set.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let permit = keeper.semaphore("lock:exports").permits(3).acquire().await?;
+    /// let found = keeper.inspect("lock:exports").await?;
+    /// assert_eq!((found.available_permits(), found.acquired_permits()), (Some(2), Some(1)));
+    /// assert_eq!(found.latch_count(), None);
+    /// # drop(permit); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    #[must_use]
+    pub const fn available_permits(&self) -> Option<i64> {
+        self.counts.available_permits
+    }
+
+    /// The held permits of a [`Semaphore`](crate::Semaphore). `None` for other objects.
+    #[must_use]
+    pub fn acquired_permits(&self) -> Option<u32> {
+        self.counts.acquired_permits.map(public_count)
+    }
+
+    /// The count of a latch. `None` for other objects.
+    #[must_use]
+    pub fn latch_count(&self) -> Option<u32> {
+        let is_latch = self.kind == Some(ObjectKind::Latch);
+        self.counts.number.filter(|_| is_latch).map(public_count)
+    }
+
+    /// The value of an integer of unknown purpose, whose kind is [`ObjectKind::Number`]. `None` for other objects.
+    #[must_use]
+    pub fn number(&self) -> Option<i64> {
+        self.counts.number.filter(|_| self.kind == Some(ObjectKind::Number))
+    }
+
+    /// The number of participants that a barrier's round needs. `None` for other objects.
+    ///
+    /// Those that have arrived are in [`waiting`](Self::waiting).
+    #[must_use]
+    pub fn parties(&self) -> Option<u32> {
+        self.counts.parties.map(public_count)
+    }
+
+    /// Whether the object is a barrier that is broken.
+    #[must_use]
+    pub const fn is_broken(&self) -> bool {
+        self.counts.is_broken
     }
 
     /// Whether the key may be unrelated data, because neither Lockkeeper nor Redisson is known to have written it.
@@ -199,10 +271,27 @@ impl Holder {
     /// The eight hexadecimal digits that the holder's own log events have in their field `owner`.
     ///
     /// A hold of several permits is logged with the hash of one of them.
+    ///
+    /// **Unstable:** public only for the CLI.
     #[doc(hidden)]
     #[must_use]
     pub fn owner_hash(&self) -> String {
         Owner::from_text(&self.owner).to_string()
+    }
+}
+
+impl fmt::Debug for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Holder")
+            .field("owner_hash", &self.owner_hash())
+            .field("holds", &self.holds)
+            .field("time_left", &self.time_left)
+            .field("session", &self.session)
+            .field("address", &self.address)
+            .field("writes", &self.writes)
+            .field("process", &self.process)
+            .field("held_for", &self.held_for)
+            .finish()
     }
 }
 

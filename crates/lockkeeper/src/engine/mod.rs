@@ -36,7 +36,8 @@ use crate::base::pattern::Pattern;
 use crate::error::Error;
 
 pub(crate) use failure::{Cause, NoQuorum, StepError, no_reply};
-pub use inspection::{Holder, Inspection};
+pub(crate) use inspection::public_count;
+pub use inspection::{Holder, Inspection, NodeInspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
     Acquire, Acquired, Busy, ForceRelease, MAX_YIELD_US, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,

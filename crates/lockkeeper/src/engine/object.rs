@@ -29,7 +29,7 @@ pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
 };
 pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::OneHold,
-    ..ObjectSpec::new(ObjectKind::FencedMutex)
+    ..ObjectSpec::new(ObjectKind::RedissonFencedMutex)
 };
 pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::Apart,

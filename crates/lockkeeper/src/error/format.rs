@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Effect;
 use crate::base::kind::ObjectKind;
 
 /// The text for a semaphore whose number of permits is not set.
@@ -30,14 +31,22 @@ pub(super) fn quoted(name: Option<&str>) -> String {
     name.map(|name| format!(" \"{name}\"")).unwrap_or_default()
 }
 
+/// Returns ` for "name"`, or an empty string if there is no name.
+pub(super) fn for_name(name: Option<&str>) -> String {
+    name.map(|name| format!(" for \"{name}\"")).unwrap_or_default()
+}
+
+/// The end of a message, which tells a reader of the log what [`Error::effect`](super::Error::effect) tells the code.
+pub(super) const fn outcome_note(effect: Effect) -> &'static str {
+    match effect {
+        Effect::None => "",
+        Effect::Possible => "; the request may have taken effect",
+    }
+}
+
 /// Formats the name so that it can follow the verb `doing`, as in `acquiring "a"` or `waiting for "a"`.
 pub(super) fn object_of(doing: &str, name: Option<&str>) -> String {
-    let preposition = if doing == "waiting" && name.is_some() {
-        " for"
-    } else {
-        ""
-    };
-    format!("{preposition}{}", quoted(name))
+    if doing == "waiting" { for_name(name) } else { quoted(name) }
 }
 
 /// The kind's name with its indefinite article: "an election", "a mutex".
@@ -49,6 +58,19 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
         "a"
     };
     format!("{article} {noun}")
+}
+
+/// Describes the object that a call has found in place of the `wanted` one.
+///
+/// On Redis a mutex is a hash, and the scripts of the other objects cannot tell it from any other hash.
+pub(super) fn found_kind(found: ObjectKind, wanted: ObjectKind) -> String {
+    match (found, wanted) {
+        (_, ObjectKind::Mutex | ObjectKind::FairMutex | ObjectKind::RedissonFencedMutex | ObjectKind::Job) => {
+            with_article(found)
+        }
+        (ObjectKind::Other("hash"), _) => "a mutex (or another Redis hash)".to_owned(),
+        _ => with_article(found),
+    }
 }
 
 /// The advice for a key that holds another kind of object.

@@ -22,6 +22,8 @@ pub enum InvalidInput {
     Parties,
     /// A number of permits, or the time to live of a semaphore.
     Permits,
+    /// A number that cannot be a fencing token.
+    Token,
     /// The URL, or a setting of the keeper.
     Configuration,
     /// The call itself, which cannot succeed where it was made. Examples are a call that would deadlock, and a blocking
@@ -40,6 +42,7 @@ impl fmt::Display for InvalidInput {
             Self::Candidate => "candidate",
             Self::Parties => "number of parties",
             Self::Permits => "semaphore argument",
+            Self::Token => "fencing token",
             Self::Configuration => "configuration",
             Self::Call => "call",
         })

@@ -14,7 +14,7 @@ mod tls;
 use std::time::Duration;
 
 pub(crate) use format::rounded;
-use format::{UNSET, kind_advice, object_of, quoted, timeout_cause, with_article};
+use format::{UNSET, for_name, found_kind, kind_advice, object_of, outcome_note, quoted, timeout_cause, with_article};
 pub use input::InvalidInput;
 pub use loss::LossReason;
 pub use node::NodeOutcome;
@@ -31,8 +31,8 @@ use crate::base::kind::ObjectKind;
 /// server outage. [`effect`](Self::effect) returns whether the call may have taken effect anyway.
 ///
 /// Match on the variants and their typed fields, and end each pattern with `..`, because variants can gain fields. The
-/// texts are for people, and their wording may change. The message includes the cause,
-/// so the error has no [`source`](std::error::Error::source).
+/// texts are for people, and their wording may change. The message includes the cause, so no variant has a
+/// [`source`](std::error::Error::source) today. A later version may add one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -87,9 +87,14 @@ pub enum Error {
     /// The connection failed, or the server did not reply in time.
     ///
     /// This says nothing about who holds the lock.
-    #[error("the server could not be reached while {doing}{}: {detail}", object_of(doing, name.as_deref()))]
+    #[error(
+        "the server could not be reached while {doing}{}: {detail}{}",
+        object_of(doing, name.as_deref()),
+        outcome_note(*effect)
+    )]
     #[non_exhaustive]
     Unreachable {
+        /// **Unstable:** the action for the message, such as "acquiring".
         #[doc(hidden)]
         doing: &'static str,
         /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
@@ -111,9 +116,15 @@ pub enum Error {
     },
 
     /// The server replied with an error.
-    #[error("the server refused the request ({refusal}): {detail}")]
+    #[error(
+        "the server refused the request{} ({refusal}): {detail}{}",
+        for_name(name.as_deref()),
+        outcome_note(*effect)
+    )]
     #[non_exhaustive]
     Refused {
+        /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
+        name: Option<String>,
         /// The class of the refusal.
         refusal: Refusal,
         /// The server's error message, without credentials.
@@ -129,13 +140,15 @@ pub enum Error {
     /// Use [`is_unreachable`](Self::is_unreachable) or `nodes` to find out whether the nodes were unreachable or
     /// refused the request.
     #[error(
-        "no quorum{} while {doing}: fewer than {needed} of {} nodes agreed ({})",
+        "no quorum{} while {doing}: fewer than {needed} of {} nodes agreed ({}){}",
         quoted(name.as_deref()),
         nodes.len(),
-        joined(nodes)
+        joined(nodes),
+        outcome_note(*effect)
     )]
     #[non_exhaustive]
     NoQuorum {
+        /// **Unstable:** the action for the message, such as "acquiring".
         #[doc(hidden)]
         doing: &'static str,
         /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
@@ -162,9 +175,14 @@ pub enum Error {
     ///
     /// A failover could silently undo such a grant, so it is released in the background. See
     /// [`replicas`](crate::guide::failover#replica-confirmation).
-    #[error("only {confirmed} of {wanted} replicas confirmed the grant in time, so it is being released")]
+    #[error(
+        "only {confirmed} of {wanted} replicas confirmed the grant{} in time, so it is being released",
+        for_name(name.as_deref())
+    )]
     #[non_exhaustive]
     Unconfirmed {
+        /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
+        name: Option<String>,
         /// The number of replicas that confirmed.
         confirmed: u32,
         /// The number of replicas required.
@@ -176,7 +194,7 @@ pub enum Error {
     /// The key may be a lock that another library holds. [Switching](crate::guide::switching) shows how to share it.
     #[error(
         "\"{name}\" is {} on the server, not {}; {}",
-        with_article(*found),
+        found_kind(*found, *wanted),
         with_article(*wanted),
         kind_advice(*found, *wanted)
     )]
@@ -191,8 +209,14 @@ pub enum Error {
     },
 
     /// The hold was lost. Another holder may be using the protected resource.
-    #[error("the hold was lost: {0}")]
-    Lost(LossReason),
+    #[error("the hold on \"{name}\" was lost: {reason}")]
+    #[non_exhaustive]
+    Lost {
+        /// The object's name, with control characters escaped. For a multi lock, that of the member that was lost.
+        name: String,
+        /// Why the hold has ended.
+        reason: LossReason,
+    },
 
     /// The release was sent but not confirmed.
     ///
@@ -262,8 +286,10 @@ pub enum Effect {
 }
 
 impl Error {
-    /// The server has no record of a hold that its holder still relied on.
-    pub(crate) const GONE: Self = Self::Lost(LossReason::GoneOnServer);
+    pub(crate) fn lost(name: &impl ToString, reason: LossReason) -> Self {
+        let name = name.to_string();
+        Self::Lost { name, reason }
+    }
 
     pub(crate) fn busy(name: &impl ToString, time_left: Option<Duration>) -> Self {
         Self::Busy {
@@ -286,8 +312,9 @@ impl Error {
         Self::Invalid { what, detail }
     }
 
-    /// Creates an [`Unreachable`](Self::Unreachable) error. Public only for the CLI, which ends some calls with its own
-    /// timeouts.
+    /// Creates an [`Unreachable`](Self::Unreachable) error.
+    ///
+    /// **Unstable:** public only for the CLI, which ends some calls with its own timeouts.
     #[doc(hidden)]
     #[must_use]
     pub const fn no_reply(doing: &'static str, detail: String, effect: Effect) -> Self {
@@ -299,8 +326,9 @@ impl Error {
         }
     }
 
-    /// Creates an [`OutcomeUnknown`](Self::OutcomeUnknown) error. Public only for the CLI, which may stop waiting for a
-    /// release.
+    /// Creates an [`OutcomeUnknown`](Self::OutcomeUnknown) error.
+    ///
+    /// **Unstable:** public only for the CLI, which may stop waiting for a release.
     #[doc(hidden)]
     pub fn outcome_unknown(detail: impl Into<String>) -> Self {
         let detail = detail.into();
@@ -356,13 +384,18 @@ impl Error {
     /// Whether the caller had a hold and lost it, so that another holder may have been active.
     ///
     /// ```
-    /// use lockkeeper::{Error, LossReason};
-    /// assert!(Error::Lost(LossReason::DeadlinePassed).is_lost());
-    /// assert!(!Error::Closed.is_lost());
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let guard = keeper.mutex("lock:job").lock().await?;
+    /// keeper.force_unlock("lock:job").await?;
+    /// let error = guard.unlock().await.unwrap_err();
+    /// assert!(error.is_lost());
+    /// assert_eq!(error.to_string(), "the hold on \"lock:job\" was lost: the server has no record of it");
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     #[must_use]
     pub const fn is_lost(&self) -> bool {
-        matches!(self, Self::Lost(_))
+        matches!(self, Self::Lost { .. })
     }
 
     /// Whether a retry may succeed without a change to the application or the deployment.

@@ -114,7 +114,9 @@ impl Keeper {
         }
     }
 
-    /// The number of requests that this keeper has sent. Public only for the demo and the tests.
+    /// The number of requests that this keeper has sent.
+    ///
+    /// **Unstable:** public only for the demo and the tests.
     #[doc(hidden)]
     #[must_use]
     pub fn round_trips(&self) -> u64 {

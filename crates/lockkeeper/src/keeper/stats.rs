@@ -38,7 +38,7 @@ pub struct Stats {
 impl Keeper {
     /// Returns the latest transient error of any request, and clears it.
     ///
-    /// Public only for the CLI, which uses it to say why a call is still waiting.
+    /// **Unstable:** public only for the CLI, which uses it to say why a call is still waiting.
     #[doc(hidden)]
     #[must_use]
     pub fn take_last_failure(&self) -> Option<crate::Error> {

@@ -59,7 +59,9 @@ impl StoreUrl {
         })
     }
 
-    /// Sets the program name of the holders, unless the URL has a `client-name`. Public only for the CLI.
+    /// Sets the program name of the holders, unless the URL has a `client-name`.
+    ///
+    /// **Unstable:** public only for the CLI.
     ///
     /// ```
     /// let url = lockkeeper::StoreUrl::parse("redis://cache")?.or_client_name("backup");

@@ -67,7 +67,7 @@ const MAX_PARTIES: u32 = 10_000;
 pub struct Barrier {
     queue: QueueRef,
     parties: u32,
-    lease: Duration,
+    lease: Lease,
     timeout: Option<Duration>,
 }
 
@@ -98,7 +98,7 @@ impl Keeper {
         Barrier {
             queue: QueueRef(name.map(|name| self.core.queue(&BARRIER, name))),
             parties,
-            lease: Lease::default().duration(),
+            lease: Lease::default(),
             timeout: None,
         }
     }
@@ -116,8 +116,9 @@ impl Barrier {
     /// Sets how long a participant counts as alive after its last heartbeat.
     ///
     /// This is the longest that the others wait for a crashed participant. The default is 30 seconds. Participants send
-    /// three heartbeats per lease.
-    pub const fn lease(mut self, lease: Duration) -> Self {
+    /// three heartbeats per lease, so it must be [renewed](Lease::renewed). With a fixed lease, a wait fails with
+    /// [`Error::Invalid`].
+    pub const fn lease(mut self, lease: Lease) -> Self {
         self.lease = lease;
         self
     }
@@ -263,7 +264,11 @@ impl Barrier {
     #[inline]
     fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
         let queue = self.queue.get()?;
-        let lease = Lease::renewed(self.lease).terms(None)?;
+        if !self.lease.is_renewed() {
+            let detail = format!("the barrier \"{}\" needs Lease::renewed, not Lease::fixed", queue.target.name);
+            return Err(Error::invalid(InvalidInput::Lease, detail));
+        }
+        let lease = self.lease.terms(None)?;
         queue.core.check(&queue.target)?;
         // In the virtual time of tests, reading the clock first runs the renewals that are due.
         queue.core.now();

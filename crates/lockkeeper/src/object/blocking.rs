@@ -132,6 +132,10 @@ impl<G> BlockingGuard<G> {
         }
     }
 
+    fn inner(&self) -> Arc<GuardInner> {
+        self.inner.upgrade().expect("the wrapped guard keeps its hold alive")
+    }
+
     /// Re-enters the lock if this thread holds it, and otherwise blocks on an acquire. `wrap` builds the guard of type
     /// `G`.
     fn enter(wanted: WantedLock<'_>, request: MakeRequest, wrap: fn(Arc<GuardInner>) -> G) -> Result<Self, Error> {
@@ -153,7 +157,7 @@ impl<G> BlockingGuard<G> {
     /// # Errors
     /// The errors of the async method, and [`Error::Invalid`] inside async code.
     pub fn extend(&self, duration: Duration) -> Result<(), Error> {
-        let inner = self.inner.upgrade().ok_or(Error::GONE)?;
+        let inner = self.inner();
         block_on(inner.core(), extend(&inner, duration))?
     }
 
@@ -163,7 +167,7 @@ impl<G> BlockingGuard<G> {
     /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and releases the lock in the
     /// background.
     pub fn unlock(self) -> Result<Unlocked, Error> {
-        let inner = self.inner.upgrade().ok_or(Error::GONE)?;
+        let inner = self.inner();
         drop(self.guard);
         block_on(&Arc::clone(inner.core()), inner.unlock())?
     }

@@ -180,7 +180,7 @@ impl Candidacy {
     /// The resignation continues in the background.
     pub async fn resign(&self) -> Result<(), Error> {
         if self.campaign.queue.core.flush.is_inherited() {
-            return Err(Error::Lost(LossReason::Forked));
+            return Err(Error::lost(&self.campaign.queue.target.name, LossReason::Forked));
         }
         self.campaign.end();
         self.campaign.withdrawn.wait().await.clone()
@@ -252,7 +252,10 @@ impl Campaign {
             let has_ended = lock(&self.state).has_ended;
             match check() {
                 Some(result) => return Ok(result),
-                None if has_ended => return self.queue.core.check_open().and(Err(Error::Lost(LossReason::Resigned))),
+                None if has_ended => {
+                    self.queue.core.check_open()?;
+                    return Err(Error::lost(&self.queue.target.name, LossReason::Resigned));
+                }
                 None => changed.await,
             }
         }

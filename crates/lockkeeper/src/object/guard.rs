@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::base::lease::Lease;
-use crate::error::{Error, LossReason};
+use crate::error::Error;
 use crate::object::hold_handle::{HoldHandle, remaining, worst};
 use crate::service::hold::{HoldState, Unlocked};
 use crate::service::wait_queue::GuardInner;
@@ -26,8 +26,9 @@ pub(super) trait Holds: Send + Sync + 'static {
         worst(self.parts().iter().map(|part| part.state()))
     }
 
-    fn first_loss(&self) -> Option<LossReason> {
-        self.parts().iter().find_map(|part| part.loss())
+    /// The error for the first part that is lost, if any is.
+    fn first_loss(&self) -> Option<Error> {
+        self.parts().iter().find_map(|part| part.check().err())
     }
 
     fn least_remaining(&self) -> Duration {
@@ -80,7 +81,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
             biased;
             // During an outage, both branches end at the guard's deadline. The loss comes first, because it tells the
             // caller more than the error of the request.
-            reason = HoldHandle::new(inner.parts(), ()).lost() => Err(Error::Lost(reason)),
+            reason = HoldHandle::new(inner.parts(), ()).lost() => Err(inner.lost_error(reason)),
             extended = inner.extend(terms) => extended,
         }
     })

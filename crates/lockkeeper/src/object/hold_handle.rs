@@ -82,8 +82,9 @@ impl HoldHandle {
         }
     }
 
-    /// The owner id. Public only for the CLI, which passes the owner id of a job to its command. The id is enough to
-    /// release the lock.
+    /// The owner id, which is enough to release the lock.
+    ///
+    /// **Unstable:** public only for the CLI, which passes the owner id of a job to its command.
     #[doc(hidden)]
     #[must_use]
     pub fn owner(&self) -> &str {

@@ -215,7 +215,7 @@ impl Job {
             let mut request = self.options.waiting()?;
             let call = JobCall::begin(self.queue.get()?, self.period, self.due)?;
             if self.is_at_most_once {
-                call.limit_to_mark_ttl(&mut request.wait_timeout);
+                call.cap_at_mark_ttl(&mut request.wait_timeout);
             }
             let Some(guard) = call.acquire(&request).await? else {
                 return Ok(None);
@@ -254,7 +254,7 @@ impl StartedJob {
     async fn record(&self) -> Result<(), Error> {
         tokio::select! {
             biased;
-            reason = self.handle().lost() => Err(Error::Lost(reason)),
+            reason = self.handle().lost() => Err(self.guard.lost_error(reason)),
             recorded = self.call.record(&self.guard) => recorded,
         }
     }
@@ -281,20 +281,21 @@ impl WorkHold for StartedJob {
     }
 
     #[inline]
-    fn finish(self, is_ok: bool, lost: Option<LossReason>) -> impl Future<Output = Result<(), Error>> + Send {
+    fn finish(self, is_ok: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send {
         if !is_ok || lost.is_some() || self.is_recorded {
             return self.guard.finish(is_ok, lost).boxed();
         }
         // The work has succeeded, so write the mark and release the lock in a background task. If that ran in the
         // caller's future, cancelling the caller would release the lock without the mark, and another replica would run
         // the job again.
+        // This is the result if the runtime shuts down, and drops the task.
+        let shut_down = self.guard.lost_error(LossReason::KeeperClosed);
         let (core, (caller, finished)) = (Arc::clone(self.guard.core()), oneshot::channel());
         core.spawn_recording(
             self.record_and_release()
                 .map(|result| drop(caller.send(result)))
                 .boxed(),
         );
-        // Without a result, the runtime has shut down and dropped the task.
-        (finished.map(|result| result.unwrap_or(Err(Error::Lost(LossReason::KeeperClosed))))).boxed()
+        finished.map(|result| result.unwrap_or(Err(shut_down))).boxed()
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::options::QueueRef;
-use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome};
+use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome, public_count};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::wait_queue::WaitQueue;
@@ -123,21 +123,23 @@ impl CountDownLatch {
     ///
     /// # Cancelling
     /// The latch may or may not have been counted down.
-    pub async fn count_down(&self) -> Result<u64, Error> {
+    pub async fn count_down(&self) -> Result<u32, Error> {
         let left = self.operate(Action::CountDown, "counting a latch down").await?;
-        Ok(u64::try_from(left).unwrap_or(0))
+        Ok(public_count(left))
     }
 
     /// Returns the count, which is 0 if the latch is open or was never set.
+    ///
+    /// Redisson can set a count above `u32::MAX`. This and [`count_down`](Self::count_down) then return `u32::MAX`.
     ///
     /// # Errors
     /// The errors of [`try_set_count`](Self::try_set_count).
     ///
     /// # Cancelling
     /// Nothing changes.
-    pub async fn count(&self) -> Result<u64, Error> {
+    pub async fn count(&self) -> Result<u32, Error> {
         let count = self.operate(Action::Count, "reading the count of a latch").await?;
-        Ok(u64::try_from(count).unwrap_or(0))
+        Ok(public_count(count))
     }
 
     /// Removes the latch regardless of its count, and returns whether it existed.

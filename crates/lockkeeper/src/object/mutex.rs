@@ -61,6 +61,9 @@ impl Keeper {
 
     /// Returns a handle to a mutex that shares its tokens with Redisson's `RFencedLock`.
     ///
+    /// **You do not need this for fencing**, because every [`mutex`](Self::mutex) has fencing tokens. Use it only if a
+    /// Java service locks the same name with `getFencedLock`, and both must draw their tokens from one sequence.
+    ///
     /// The tokens are stored in Redisson's token key, which never expires. Each grant gets a higher token, whether
     /// Lockkeeper or Redisson acquires the lock, and however long the lock was unused. There is no local hand-off, so
     /// every acquisition sends a request.
@@ -71,11 +74,11 @@ impl Keeper {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
-    /// let guard = keeper.fenced_mutex("lock:ledger").lock().await?;
+    /// let guard = keeper.redisson_fenced_mutex("lock:ledger").lock().await?;
     /// assert_eq!(keeper.inspect("lock:ledger").await?.token, Some(guard.token()));
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub fn fenced_mutex(&self, name: impl AsRef<str>) -> Mutex {
+    pub fn redisson_fenced_mutex(&self, name: impl AsRef<str>) -> Mutex {
         Mutex::new(self, &FENCED_MUTEX, name.as_ref())
     }
 

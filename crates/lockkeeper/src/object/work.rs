@@ -35,7 +35,7 @@ pub(super) trait WorkHold: Sized + Send + Sync + 'static {
     ///
     /// No `.await` lies between the end of the work and the first poll of this future. So the caller cannot be
     /// cancelled in between, and a job can rely on starting the write of its mark.
-    fn finish(self, is_ok: bool, lost: Option<LossReason>) -> impl Future<Output = Result<(), Error>> + Send;
+    fn finish(self, is_ok: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 impl<H: Holds> WorkHold for H {
@@ -45,7 +45,7 @@ impl<H: Holds> WorkHold for H {
         self
     }
 
-    fn finish(self, _: bool, lost: Option<LossReason>) -> impl Future<Output = Result<(), Error>> + Send {
+    fn finish(self, _: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send {
         release_after_work(self, lost)
     }
 }
@@ -87,7 +87,8 @@ where
 fn outcome<T, E: From<Error>>(result: Option<Result<T, E>>, held: Result<(), Error>) -> Result<T, E> {
     let value = result.transpose()?;
     held?;
-    Ok(value.ok_or(Error::GONE)?)
+    // Work is cancelled only by a loss, which `held` has reported.
+    Ok(value.ok_or(Error::Closed)?)
 }
 
 /// Spawns the task of [`carry_under`], and returns a future that waits for the task.
@@ -99,6 +100,7 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'sta
     let cores = Vec::from_iter(parts.iter().map(|part| Arc::clone(part.core())));
     let name = parts[0].hold.target().name.clone();
     let (caller, held) = oneshot::channel();
+    let shut_down = name.clone();
     let task = async move {
         let (failed, lost) = until_lost(inner.holds(), || work).await;
         let held = inner.finish(failed == Some(false), lost).await;
@@ -116,17 +118,17 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'sta
             resume_unwind(panic);
         }
         // Without a result, the runtime has shut down and dropped the work.
-        held.await.unwrap_or(Err(Error::Lost(LossReason::KeeperClosed)))
+        held.await.unwrap_or_else(|_| Err(Error::lost(&shut_down, LossReason::KeeperClosed)))
     })
 }
 
 /// Runs `work` until it finishes or the hold is lost, and then drops it.
 ///
-/// Returns the work's value if it has finished, and the reason of the loss if there was one.
+/// Returns the work's value if it has finished, and the error for the loss if there was one.
 async fn until_lost<F: Future>(
     inner: &impl Holds,
     work: impl FnOnce() -> F,
-) -> (Option<F::Output>, Option<LossReason>) {
+) -> (Option<F::Output>, Option<Error>) {
     let value = tokio::select! {
         biased;
         // Check the clock before each poll of the work. If the process was paused past the deadline, the work may be
@@ -149,13 +151,10 @@ async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
 }
 
 /// Releases all parts. Fails if the hold was `lost` during the work, or if its release finds it gone.
-async fn release_after_work(inner: impl Holds, lost: Option<LossReason>) -> Result<(), Error> {
+async fn release_after_work(inner: impl Holds, lost: Option<Error>) -> Result<(), Error> {
     let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
     // An unlock releases the hold only if it has the last reference to it.
     drop(inner);
     let mut errors = join_all(releases).await.into_iter().flatten();
-    match (lost, errors.find(Error::is_lost)) {
-        (Some(reason), _) | (None, Some(Error::Lost(reason))) => Err(Error::Lost(reason)),
-        (None, _) => Ok(()),
-    }
+    lost.or_else(|| errors.find(Error::is_lost)).map_or(Ok(()), Err)
 }

@@ -126,6 +126,6 @@ pub(crate) fn grants(schema: &str, role: &str) -> String {
 }
 
 /// The statements that let a role list and inspect locks.
-pub(crate) fn reading_grants(schema: &str, role: &str) -> String {
+fn reading_grants(schema: &str, role: &str) -> String {
     format!("GRANT USAGE ON SCHEMA {schema} TO {role}; GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {role};")
 }

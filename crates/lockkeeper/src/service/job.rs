@@ -90,7 +90,7 @@ impl JobCall {
     ///
     /// During a longer wait, another replica could run the job, and its mark could expire before this caller reads it.
     /// The caller would then run the job a second time.
-    pub(crate) fn limit_to_mark_ttl(&self, wait_timeout: &mut WaitTimeout) {
+    pub(crate) fn cap_at_mark_ttl(&self, wait_timeout: &mut WaitTimeout) {
         if let WaitTimeout::Within(wait) = wait_timeout {
             *wait = (self.mark_ttl() * 9 / 10).min(*wait);
         }
@@ -179,7 +179,7 @@ impl JobCall {
             ConnectionKind::Background,
             &self.mark.name,
             retry_deadline,
-            may_pass,
+            is_worth_retrying,
             || write.clone(),
         );
         match written.await {
@@ -216,7 +216,7 @@ fn period_start(time: Duration, period: Duration) -> Option<i64> {
 ///
 /// Without the mark, another replica runs the whole job again. So this accepts more errors than just the transient
 /// ones.
-fn may_pass(error: &StepError) -> bool {
+fn is_worth_retrying(error: &StepError) -> bool {
     error.is_transient()
         || matches!(
             error.cause,

@@ -21,7 +21,7 @@ async fn java_takes_it(java: &PeerThread<'_>, name: &str) -> u64 {
 #[tokio::test]
 async fn both_share_one_token_sequence() {
     let (java, keeper) = (stage().thread("fenced-1"), stage().keeper().await);
-    let mutex = keeper.fenced_mutex("fenced-1");
+    let mutex = keeper.redisson_fenced_mutex("fenced-1");
     let mut last = java_takes_it(&java, "fenced-1").await;
     assert_eq!(last, 1, "Java counts from one");
     for round in 0..5 {
@@ -42,7 +42,7 @@ async fn both_share_one_token_sequence() {
 #[tokio::test]
 async fn java_continues_from_a_key_that_we_made() {
     let (java, keeper) = (stage().thread("fenced-2"), stage().keeper().await);
-    let guard = keeper.fenced_mutex("fenced-2").lock().await.unwrap();
+    let guard = keeper.redisson_fenced_mutex("fenced-2").lock().await.unwrap();
     let token = guard.token().get();
     guard.unlock().await.unwrap();
     assert_eq!(stored("fenced-2").await, (token, -1));
@@ -52,7 +52,7 @@ async fn java_continues_from_a_key_that_we_made() {
 #[tokio::test]
 async fn every_way_of_javas_to_lock_raises_it() {
     let (java, keeper) = (stage().thread("fenced-3"), stage().keeper().await);
-    let mutex = keeper.fenced_mutex("fenced-3");
+    let mutex = keeper.redisson_fenced_mutex("fenced-3");
     let mut last = 0;
     for way in [
         "lock fenced-3",
@@ -74,7 +74,7 @@ async fn every_way_of_javas_to_lock_raises_it() {
 #[tokio::test]
 async fn java_waits_for_its_token() {
     let (java, keeper) = (stage().thread("fenced-4"), stage().keeper().await);
-    let guard = keeper.fenced_mutex("fenced-4").lock().await.unwrap();
+    let guard = keeper.redisson_fenced_mutex("fenced-4").lock().await.unwrap();
     let refused: String = java.ask("fenced tryLockAndGetToken fenced-4 0").await;
     assert_eq!(refused, "null");
     let waiting = java.start("fenced tryLockAndGetToken fenced-4 60000 60000");

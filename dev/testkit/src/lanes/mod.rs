@@ -12,8 +12,8 @@
 //! | `#[test(worker)]` | none: other tests start the function as a process, with [`worker`] |
 //!
 //! An async function gets a runtime with one thread. The argument `paused` pauses its clock, and `multi_thread` gives
-//! it two worker threads. The program also declares `extern crate lockkeeper_testkit_core as core;`, which gives each
-//! `#[tokio::test]` a row in [`Lane::Model`].
+//! it two worker threads. Do not use `#[tokio::test]` in such a program, because the compiler would silently drop the
+//! test. One of the repository's checks rejects it.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|

@@ -2,7 +2,6 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
-extern crate lockkeeper_testkit_core as core;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,11 +24,6 @@ fn numbered(number: i32) {
 #[test(model = [0_u64, 1, 200])]
 fn lasting(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
-}
-
-#[tokio::test]
-async fn of_tokio() {
-    println!("\nran 14");
 }
 
 #[test]

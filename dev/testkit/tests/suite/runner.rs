@@ -91,9 +91,9 @@ fn filters_choose_among_the_rows_of_the_lanes() {
 
 #[test]
 fn each_listed_name_runs_its_row_and_the_name_of_a_case_runs_all() {
-    let list = expect(0, "--list --format terse numbered of_tokio");
+    let list = expect(0, "--list --format terse numbered");
     let names = Vec::from_iter(list.lines().filter_map(|line| line.strip_suffix(": test")));
-    assert_eq!(names.len(), 3, "{list}");
+    assert_eq!(names.len(), 2, "{list}");
     for name in names {
         let printed = planted("--exact").arg(name).output().unwrap().stdout;
         assert!(String::from_utf8(printed).unwrap().contains("ok. 1 passed"), "{name}");
@@ -106,11 +106,6 @@ fn a_run_that_cannot_run_its_test_is_refused() {
     expect(2, "--exact numbered::3");
     expect(2, "NEXTEST=1 --exact nonsense");
     expect(2, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
-}
-
-#[test]
-fn a_test_with_the_attribute_of_tokio_runs() {
-    assert_eq!(rows("of_tokio"), [14]);
 }
 
 #[test]

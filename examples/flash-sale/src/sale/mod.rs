@@ -3,7 +3,7 @@
 //! Every strategy reads the stock, simulates some work, and writes the stock minus one. They differ in how many buyers
 //! may do so at once, and in the condition on the write.
 //!
-//! Sales under a lock use [`Mutex::carry`]. A buyer who disconnects while waiting leaves the queue. Once the lock is
+//! Sales under a lock use [`Mutex::carry`](lockkeeper::Mutex::carry). A buyer who disconnects while waiting leaves the queue. Once the lock is
 //! acquired, the sale completes even without the client, so the lock is not released while the write is in flight.
 
 mod coupon;
@@ -23,7 +23,7 @@ pub(crate) use outcome::{Outcome, Receipt, SaleError};
 use crate::deployment::Deployment;
 use crate::stock::{Condition, Sale, Snapshot, Stock, StockError};
 use crate::waiting_room::{Place, WaitingRoom};
-use lockkeeper::{Keeper, Lease, Mutex, Token};
+use lockkeeper::{Keeper, Lease, Token};
 use outcome::RequestTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +88,7 @@ impl Shop {
             Strategy::Spin => locked::sell(purchase, self.keeper.spin_mutex(lock(strategy))).await,
             Strategy::Mutex => locked::sell(purchase, self.keeper.mutex(lock(strategy))).await,
             Strategy::Fair => locked::sell(purchase, self.keeper.fair_mutex(lock(strategy))).await,
-            Strategy::Fenced => fenced::sell(purchase, self.fenced_mutex(lock(strategy))).await,
+            Strategy::Fenced => fenced::sell(purchase, self.keeper.mutex(lock(strategy))).await,
             Strategy::ReadWrite => read_write::sell(purchase, self.keeper.rwlock(lock(strategy))).await,
             Strategy::Semaphore => semaphore::sell(purchase, self.keeper.semaphore(lock(strategy))).await,
         }
@@ -102,14 +102,6 @@ impl Shop {
     /// Initialises the stock if it does not exist.
     pub(crate) async fn open(&self, tickets: u64) -> Result<(), StockError> {
         self.stock.put_if_new(TICKET, tickets).await
-    }
-
-    /// The mutex for the `fenced` strategy. Where there is no fenced mutex, the ordinary one has rising tokens too.
-    fn fenced_mutex(&self, name: &str) -> Mutex {
-        match self.deployment {
-            Deployment::Postgres | Deployment::Quorum => self.keeper.mutex(name),
-            _ => self.keeper.fenced_mutex(name),
-        }
     }
 
     fn purchase(&self, strategy: Option<Strategy>, event: &str, buyer: &str) -> Result<Purchase, SaleError> {
@@ -131,7 +123,7 @@ impl Purchase {
 
     /// Runs `work` with the `max_hold` timeout. Without it, a hung database would keep the lock held indefinitely.
     ///
-    /// [`Mutex::max_hold`] would do the same, but rules out local hand-offs.
+    /// `Mutex::max_hold` would do the same, but rules out local hand-offs.
     async fn with_timeout<T>(&self, work: impl Future<Output = Result<T, SaleError>>) -> Result<T, SaleError> {
         let limit = self.shop.rules.max_hold;
         match tokio::time::timeout(limit, work).await {

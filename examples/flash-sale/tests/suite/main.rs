@@ -2,7 +2,6 @@
 
 #[macro_use]
 extern crate lockkeeper_testkit;
-extern crate lockkeeper_testkit_core as core;
 
 mod browser;
 mod cancelling;

@@ -10,7 +10,7 @@ use super::broadcast::Broadcast;
 use super::{CONNECT_GRACE, Quorum, QuorumCall};
 use crate::backend::recipes::may_be_data;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::engine::{Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
+use crate::engine::{Holder, Inspect, Inspection, NodeInspection, ProcessList, ProcessRequest, StepError, TypedStep};
 
 /// Inspects the name on all nodes, and merges their views. A majority must reply.
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
@@ -20,9 +20,10 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     let mut views = Vec::new();
     for (node, reply) in call.quorum.nodes.iter().zip(replies) {
         let view = reply.map(Inspect::reply).transpose()?;
-        merged
-            .nodes
-            .push((node.name.clone(), view.as_ref().map(|view| view.holders.clone())));
+        merged.nodes.push(NodeInspection {
+            address: node.name.clone(),
+            holders: view.as_ref().map(|view| view.holders.clone()),
+        });
         views.extend(view);
     }
     let kinds = || views.iter().map(|view| (view.kind, view.layout));

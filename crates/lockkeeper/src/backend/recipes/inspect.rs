@@ -139,13 +139,16 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     };
     let none = LeasedPermits::default();
     let permits = stored.permits.as_ref().unwrap_or(&none);
-    let counts = parse_counter(text).map(|number| match kind {
-        ObjectKind::Semaphore => vec![("available", number + permits.ended), ("acquired", permits.held)],
-        ObjectKind::CountingSemaphore => vec![("available", number)],
-        _ => vec![("count", number)],
-    });
     let mut found = Inspection::from(kind);
     found.holders.clone_from(&permits.holders);
-    found.counts.extend(counts.unwrap_or_default());
+    let number = parse_counter(text);
+    match kind {
+        ObjectKind::Semaphore => {
+            found.counts.available_permits = number.map(|number| number + permits.ended);
+            found.counts.acquired_permits = number.and(Some(permits.held));
+        }
+        ObjectKind::CountingSemaphore => found.counts.available_permits = number,
+        _ => found.counts.number = number,
+    }
     Some(found)
 }

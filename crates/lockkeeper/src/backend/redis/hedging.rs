@@ -124,7 +124,7 @@ impl<'a> HedgedStep<'a> {
         let timeout = self.until.saturating_duration_since(Instant::now());
         let race = Race {
             stagger: Duration::ZERO,
-            repeat_after: self.delay.max(timeout / 4),
+            retry_after: self.delay.max(timeout / 4),
             timeout,
         };
         let latest_id = AtomicU64::new(before.0);
@@ -135,7 +135,7 @@ impl<'a> HedgedStep<'a> {
         };
         // The error reports the silence up to the end of the timeout. Measuring it afterwards would overstate it,
         // because a busy client notices the timeout late.
-        let silence = Cause::no_reply("answer", self.reconnecting.server.config.server(), self.until - sent);
+        let silence = Cause::no_reply("answer", self.reconnecting.server.description(), self.until - sent);
         match race.run(2, attempt).await {
             Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
             Ok(result) => after_unanswered(result),

@@ -141,7 +141,7 @@ impl ReconnectingConnection {
                 let now = Instant::now();
                 if now >= pace.until || (due > pace.until && last_error.borrow().is_some()) {
                     // The error of the last attempt says more than a timeout.
-                    let silence = Cause::no_reply("connection", self.server.config.server(), pace.until - began);
+                    let silence = Cause::no_reply("connection", self.server.description(), pace.until - began);
                     return Err(last_error.borrow().clone().unwrap_or(StepError::none(silence)));
                 }
                 let pause = pace.stalled_after.min(due.min(pace.until) - now);

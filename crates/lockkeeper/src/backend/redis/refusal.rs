@@ -170,7 +170,7 @@ fn password_missing(config: &RedisConfig) -> String {
     };
     format!(
         "{} requires a password (NOAUTH); give it in the URL, as in redis://:PASSWORD@host, with \
-         KeeperBuilder::password, or to the program in LOCKKEEPER_PASSWORD{sentinels}",
+         KeeperBuilder::password, or to the CLI in LOCKKEEPER_PASSWORD{sentinels}",
         config.server()
     )
 }
@@ -182,7 +182,7 @@ fn login_refused(code: &str, detail: &str) -> String {
         Some((known, _)) => *known,
         None => "its reply may quote the password and is not shown; log in with redis-cli to see it",
     };
-    format!("the server refused the login: {reason}")
+    format!("the login failed: {reason}")
 }
 
 /// The cause if a server or proxy does not know `HELLO 3`.

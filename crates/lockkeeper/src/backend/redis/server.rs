@@ -66,6 +66,14 @@ impl Server {
         }
     }
 
+    /// Describes the server for a message. Behind sentinels, this includes the master's last known address.
+    pub(super) fn description(&self) -> String {
+        match self.sentinels().and_then(|sentinels| sentinels.last_endpoint()) {
+            Some(master) => self.config.announcing(&master.config).server(),
+            None => self.config.server(),
+        }
+    }
+
     /// Counts failovers. Returns `None` for a fixed address.
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
         Some(self.sentinels()?.failovers.subscribe())

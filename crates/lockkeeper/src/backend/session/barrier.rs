@@ -280,10 +280,7 @@ pub(super) fn inspect(record: &RecordFields, snapshot: &Snapshot, found: &mut In
     let state = round.state();
     let waiting = participants(snapshot, round.barrier.round).take(state.waiting as usize);
     found.waiting = waiting.map(Entry::to_holder).collect();
-    found.counts.extend([
-        ("parties", signed(round.barrier.parties)),
-        ("waiting", state.waiting.into()),
-        ("broken", state.broken.into()),
-    ]);
+    found.counts.parties = Some(signed(round.barrier.parties));
+    found.counts.is_broken = state.broken;
     Ok(())
 }

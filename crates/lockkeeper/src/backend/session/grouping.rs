@@ -20,7 +20,7 @@ pub(super) trait Group {
     fn has_room_for(&self, call: &Self::Call) -> bool;
 
     /// Whether a call for which the group has no room may be skipped, so that later calls can still join.
-    fn may_pass(&self, _call: &Self::Call) -> bool {
+    fn may_skip(&self, _call: &Self::Call) -> bool {
         false
     }
 
@@ -56,7 +56,7 @@ impl<C> Grouping<C> {
         while let Some(next) = self.waiting.get(passed) {
             if group.has_room_for(next) {
                 self.waiting.remove(passed).into_iter().for_each(|call| group.add(call));
-            } else if passed < MAX_PASSED && group.may_pass(next) {
+            } else if passed < MAX_PASSED && group.may_skip(next) {
                 passed += 1;
             } else {
                 break;

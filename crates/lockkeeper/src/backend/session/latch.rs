@@ -119,7 +119,7 @@ fn count_of(record: Option<&RecordFields>) -> Result<i64, StepError> {
 pub(super) fn inspect(record: &RecordFields, found: &mut Inspection) -> Result<(), StepError> {
     match count_of(Some(record))? {
         0 => *found = Inspection::default(),
-        count => found.counts.extend([("count", count)]),
+        count => found.counts.number = Some(count),
     }
     Ok(())
 }

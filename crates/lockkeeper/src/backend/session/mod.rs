@@ -410,7 +410,7 @@ impl Engine for SessionEngine {
         let spec = target.spec;
         let unsupported = match spec.kind {
             _ if spec.layout == Layout::Plain => Some("the plain layout is a format of Redis; leave the layout unset"),
-            ObjectKind::FencedMutex => {
+            ObjectKind::RedissonFencedMutex => {
                 Some("it shares tokens with Redisson; use an ordinary mutex, which has tokens too")
             }
             ObjectKind::CountingSemaphore => {

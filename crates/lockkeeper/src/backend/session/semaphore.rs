@@ -293,8 +293,7 @@ pub(super) fn inspect(
     let total = total_of(record)?;
     let acquired = held(snapshot, total).len();
     found.holders.truncate(acquired);
-    found.counts.insert("acquired", signed(acquired));
-    let available = total.map(|total| ("available", total - signed(acquired)));
-    found.counts.extend(available);
+    found.counts.acquired_permits = Some(signed(acquired));
+    found.counts.available_permits = total.map(|total| total - signed(acquired));
     Ok(())
 }

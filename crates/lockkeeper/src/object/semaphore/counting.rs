@@ -203,7 +203,7 @@ impl CountingSemaphore {
         operations::try_set(&self.queue, permits, Some(ttl)).await
     }
 
-    /// Adds permits, or removes some if `permits` is negative.
+    /// Adds up to 2^31 - 1 permits, or removes as many if `permits` is negative.
     ///
     /// The available number may become negative. A semaphore that does not exist starts at zero.
     ///
@@ -212,8 +212,8 @@ impl CountingSemaphore {
     ///
     /// # Cancelling
     /// Same as [`release`](Self::release).
-    pub async fn add_permits(&self, permits: i32) -> Result<(), Error> {
-        operations::add(&self.queue, permits.into()).await
+    pub async fn add_permits(&self, permits: i64) -> Result<(), Error> {
+        operations::add(&self.queue, permits).await
     }
 
     /// Acquires all available permits, and returns their number.

@@ -30,6 +30,8 @@ const MAX_HELD: u32 = 1_000;
 /// crashes, it becomes available when its lease expires. On Redis, the semaphore is compatible with Redisson's
 /// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
+/// A number of permits is a `u32`. It is an `i64` only where it can be negative.
+///
 /// # Fairness
 /// The waiters of one process form a queue, so a call for many permits is not starved by later calls for few. Only the
 /// first waiter sends requests. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) takes any
@@ -187,7 +189,7 @@ impl Semaphore {
     fn check(&self, permits: u32) -> Result<(), Error> {
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
         operations::checked(total)?;
-        if operations::at_most(permits, total.min(MAX_HELD))? == 0 {
+        if operations::at_most(permits.into(), total.min(MAX_HELD))? == 0 {
             return Err(operations::invalid("at least one permit must be requested"));
         }
         Ok(())
@@ -238,7 +240,7 @@ impl Semaphore {
         Ok(())
     }
 
-    /// Adds permits, or removes some if `permits` is negative.
+    /// Adds up to 2^31 - 1 permits, or removes as many if `permits` is negative.
     ///
     /// The available number may become negative. A semaphore that does not exist starts at zero.
     ///
@@ -248,8 +250,8 @@ impl Semaphore {
     ///
     /// # Cancelling
     /// The permits may or may not have been added.
-    pub async fn add_permits(&self, permits: i32) -> Result<(), Error> {
-        operations::add(&self.queue, permits.into()).await
+    pub async fn add_permits(&self, permits: i64) -> Result<(), Error> {
+        operations::add(&self.queue, permits).await
     }
 
     /// Removes all available permits, and returns their number.
@@ -284,11 +286,13 @@ impl Semaphore {
     ///
     /// # Cancelling
     /// Nothing changes.
-    pub async fn acquired_permits(&self) -> Result<i64, Error> {
+    pub async fn acquired_permits(&self) -> Result<u32, Error> {
         Ok(operations::count(&self.queue).await?.1)
     }
 
     /// Returns the total number of permits on the server, available or held.
+    ///
+    /// It is negative if [`add_permits`](Self::add_permits) has removed more permits than there were.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
@@ -297,7 +301,7 @@ impl Semaphore {
     /// Nothing changes.
     pub async fn total_permits(&self) -> Result<i64, Error> {
         let (available, acquired) = operations::count(&self.queue).await?;
-        Ok(available + acquired)
+        Ok(available + i64::from(acquired))
     }
 
     /// Removes the semaphore with its held permits, and returns whether it existed.
@@ -344,8 +348,8 @@ hold_methods!(shared SemaphorePermit);
 impl SemaphorePermit {
     /// The number of permits that this guard holds.
     #[must_use]
-    pub fn num_permits(&self) -> usize {
-        self.ids().count()
+    pub fn num_permits(&self) -> u32 {
+        self.ids().count().try_into().unwrap_or(MAX_HELD)
     }
 
     /// The permit ids in Redisson's format, 32 hexadecimal digits each.

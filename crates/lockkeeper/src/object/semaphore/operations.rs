@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::engine::{Action, Outcome};
+use crate::engine::{Action, Outcome, public_count};
 use crate::error::{Error, InvalidInput};
 use crate::object::options::QueueRef;
 
@@ -28,6 +28,7 @@ pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration
 }
 
 pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
+    at_most(permits.unsigned_abs(), MAX_PERMITS)?;
     let if_there = false;
     queue
         .operate(Action::AddPermits { permits, if_there }, "adding permits")
@@ -37,13 +38,13 @@ pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
 
 pub(super) async fn drain(queue: &QueueRef) -> Result<u32, Error> {
     let drained = queue.operate(Action::DrainPermits, "draining permits").await?;
-    Ok(u32::try_from(drained.number()).unwrap_or(u32::MAX))
+    Ok(public_count(drained.number()))
 }
 
 /// Returns the numbers of available and of acquired permits. A counting semaphore reports none as acquired.
-pub(super) async fn count(queue: &QueueRef) -> Result<(i64, i64), Error> {
+pub(super) async fn count(queue: &QueueRef) -> Result<(i64, u32), Error> {
     match queue.operate(Action::CountPermits, "counting permits").await? {
-        Outcome::Permits { available, acquired } => Ok((available, acquired)),
+        Outcome::Permits { available, acquired } => Ok((available, public_count(acquired))),
         other => Ok((other.number(), 0)),
     }
 }
@@ -55,16 +56,16 @@ pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
 
 /// Rejects a number above [`MAX_PERMITS`].
 pub(super) fn checked(permits: u32) -> Result<u64, Error> {
-    at_most(permits, MAX_PERMITS)
+    at_most(permits.into(), MAX_PERMITS)
 }
 
-pub(super) fn at_most(permits: u32, max: u32) -> Result<u64, Error> {
-    if permits > max {
+pub(super) fn at_most(permits: u64, max: u32) -> Result<u64, Error> {
+    if permits > max.into() {
         return Err(invalid(format!(
             "{permits} permits are too many, at most {max} are allowed"
         )));
     }
-    Ok(permits.into())
+    Ok(permits)
 }
 
 pub(super) fn invalid(detail: impl Into<String>) -> Error {

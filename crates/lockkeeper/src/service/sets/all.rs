@@ -284,10 +284,10 @@ impl PartialSet<'_> {
     /// Drops the kept members whose holds are lost, so that they are acquired again. A try fails instead.
     fn drop_lost(&mut self) -> Result<(), Error> {
         for slot in &mut self.kept {
-            if let Some(reason) = slot.as_ref().and_then(|kept| kept.guard.loss()) {
+            if let Some(lost) = slot.as_ref().and_then(|kept| kept.guard.check().err()) {
                 *slot = None;
                 if self.timeout.wait_timeout == WaitTimeout::Try {
-                    return Err(Error::Lost(reason));
+                    return Err(lost);
                 }
             }
         }

@@ -23,14 +23,15 @@ impl GuardInner {
     /// Turns a write guard into a read guard of the queue `to`. The write hold ends even if the request fails.
     pub(crate) async fn downgrade(self: Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
         let guard = Arc::try_unwrap(self).map_err(|guard| guard.shared_error())?;
+        let lost = |reason| guard.lost_error(reason);
         if !guard.hold.is_of_this_process() {
-            return Err(Error::Lost(LossReason::Forked));
+            return Err(lost(LossReason::Forked));
         }
         let mut conversion = Conversion::new(&guard, to);
         // End the write hold first, so that a late renewal cannot report it as lost.
-        guard.forget().map_err(Error::Lost)?;
+        guard.forget().map_err(lost)?;
         let error = match conversion.run().await {
-            AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(Error::Lost),
+            AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(lost),
             AttemptOutcome::Busy(_) => StepError::none(Cause::NotHeld),
             AttemptOutcome::Failed(failures) => failures.error,
         };
@@ -60,7 +61,7 @@ impl GuardInner {
         }
         let lose = |reason: LossReason| {
             hold.lose(reason.clone());
-            Error::Lost(reason)
+            self.lost_error(reason)
         };
         let mut conversion = Conversion::new(self, to);
         let (effect, error) = match conversion.run().await {

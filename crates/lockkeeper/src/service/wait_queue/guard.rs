@@ -63,7 +63,12 @@ impl GuardInner {
 
     /// Fails if the hold is lost.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        self.loss().map_or(Ok(()), |reason| Err(Error::Lost(reason)))
+        self.loss().map_or(Ok(()), |reason| Err(self.lost_error(reason)))
+    }
+
+    /// The error that reports the loss of this hold.
+    pub(crate) fn lost_error(&self, reason: LossReason) -> Error {
+        Error::lost(&self.queue.target.name, reason)
     }
 
     /// Extends the lease to at least `terms` from now. Transient failures are retried until the hold's deadline.
@@ -96,7 +101,7 @@ impl GuardInner {
         let Ok(guard) = Arc::try_unwrap(self) else {
             return Ok(Unlocked::StillHeld);
         };
-        match guard.unlock_locally().map_err(Error::Lost)? {
+        match guard.unlock_locally().map_err(|reason| guard.lost_error(reason))? {
             Some(unlocked) => Ok(unlocked),
             None => guard.queue.release(&guard.hold).await,
         }
@@ -191,7 +196,7 @@ impl WaitQueue {
         match released {
             Released::Freed { .. } => Ok(Unlocked::Freed),
             Released::Unclear => Ok(Unlocked::Ended),
-            Released::NotThere => Err(Error::GONE),
+            Released::NotThere => Err(Error::lost(&self.target.name, LossReason::GoneOnServer)),
         }
     }
 

@@ -154,7 +154,7 @@ fn local_handoffs_survive_a_crash_or_partition_before_a_clock_step(extent: Exten
 fn a_deadline_survives_a_partition_after_a_slow_reply(extent: Extent) {
     survives(
         extent,
-        &mixed_turns(Store::Redis, Object::FencedMutex),
+        &mixed_turns(Store::Redis, Object::RedissonFencedMutex),
         partitions_after_slow_replies,
     );
 }

@@ -94,9 +94,9 @@ impl Guard {
             Layout::Redisson
         };
         match object {
-            Object::Mutex | Object::PlainMutex | Object::FencedMutex | Object::FairMutex => {
+            Object::Mutex | Object::PlainMutex | Object::RedissonFencedMutex | Object::FairMutex => {
                 let mutex = match object {
-                    Object::FencedMutex => keeper.fenced_mutex(name),
+                    Object::RedissonFencedMutex => keeper.redisson_fenced_mutex(name),
                     Object::FairMutex => keeper.fair_mutex(name),
                     _ => keeper.mutex(name).layout(layout),
                 };

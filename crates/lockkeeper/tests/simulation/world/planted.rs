@@ -82,7 +82,7 @@ fn waiting_for_signals_alone_is_found() {
     let defect = Defect::Redis(RedisDefect::OmitsTimeLeft);
     assert!(is_found(Violation::StillWaiting, || with_defect(
         Store::Redis,
-        Object::FencedMutex,
+        Object::RedissonFencedMutex,
         defect
     )));
 }

@@ -54,7 +54,7 @@ pub(crate) enum Defect {
 pub(crate) enum Object {
     Mutex,
     PlainMutex,
-    FencedMutex,
+    RedissonFencedMutex,
     FairMutex,
     RwLock,
     Election,
@@ -73,7 +73,7 @@ impl Object {
     pub(crate) const ALL: [Self; 13] = [
         Self::Mutex,
         Self::PlainMutex,
-        Self::FencedMutex,
+        Self::RedissonFencedMutex,
         Self::FairMutex,
         Self::RwLock,
         Self::Election,
@@ -94,7 +94,7 @@ impl Object {
                 Self::Mutex | Self::PlainMutex | Self::MultiMutex | Self::AllOf | Self::AnyOf
             ),
             Store::Etcd | Store::ZooKeeper | Store::Postgres => {
-                !matches!(self, Self::PlainMutex | Self::FencedMutex | Self::CountingSemaphore)
+                !matches!(self, Self::PlainMutex | Self::RedissonFencedMutex | Self::CountingSemaphore)
             }
         }
     }

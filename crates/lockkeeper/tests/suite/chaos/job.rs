@@ -127,7 +127,7 @@ impl Job {
         Ok(match work {
             Work::Mutex => lock(keeper.mutex(name).layout(self.layout)).await?,
             Work::Fair => lock(keeper.fair_mutex(name)).await?,
-            Work::Fenced => lock(keeper.fenced_mutex(name)).await?,
+            Work::Fenced => lock(keeper.redisson_fenced_mutex(name)).await?,
             Work::Spin => lock(keeper.spin_mutex(name)).await?,
             Work::Polling => lock(keeper.mutex(name).polling(Polling::every(ms(15)))).await?,
             Work::Multi => held!(set_up!(keeper.multi_mutex(names)).lock().await?),

@@ -310,7 +310,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
             .await
             .map(drop),
         keeper.fair_mutex("taken").try_lock().await.map(drop),
-        keeper.fenced_mutex("taken").try_lock().await.map(drop),
+        keeper.redisson_fenced_mutex("taken").try_lock().await.map(drop),
         keeper.spin_mutex("taken").try_lock().await.map(drop),
         keeper.multi_mutex(["free", "taken"]).try_lock().await.map(drop),
         keeper.force_unlock("taken").await.map(drop),

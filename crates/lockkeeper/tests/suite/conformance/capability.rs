@@ -10,7 +10,7 @@ const STAGES: Stages = Stages::ONE_LAYOUT;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Capability {
     PlainLayout,
-    FencedMutex,
+    RedissonFencedMutex,
     CountingSemaphore,
     Election,
     /// The remaining objects, other than the mutex.
@@ -22,13 +22,13 @@ pub(crate) enum Capability {
 /// Otherwise a wrong declaration could skip cases unnoticed.
 #[test(on = STAGES.core().and_kubernetes())]
 async fn a_stage_refuses_exactly_what_it_lacks(stage: Stage) {
-    use Capability::{CountingSemaphore, Election, FencedMutex, OtherObjects, PlainLayout};
+    use Capability::{CountingSemaphore, Election, RedissonFencedMutex, OtherObjects, PlainLayout};
 
     let keeper = stage.keeper().await;
     let plain = keeper.mutex("plain").layout(Layout::Plain);
     for (capability, result) in [
         (PlainLayout, plain.lock().await.map(drop)),
-        (FencedMutex, keeper.fenced_mutex("fenced").lock().await.map(drop)),
+        (RedissonFencedMutex, keeper.redisson_fenced_mutex("fenced").lock().await.map(drop)),
         (CountingSemaphore, keeper.counting_semaphore("n").release(1).await),
         (Election, keeper.election("election").campaign().await.map(drop)),
         (OtherObjects, keeper.fair_mutex("fair").lock().await.map(drop)),

@@ -47,7 +47,7 @@ async fn crowds(keeper: Keeper) {
     each! {
         "mutex": |keeper| keeper.mutex("mutex").lock();
         "fair": |keeper| keeper.fair_mutex("fair").lock();
-        "fenced": |keeper| keeper.fenced_mutex("fenced").lock();
+        "fenced": |keeper| keeper.redisson_fenced_mutex("fenced").lock();
         "spin": |keeper| keeper.spin_mutex("spin").lock();
         "multi": |keeper| keeper.multi_mutex(["m:1", "m:2"]).lock();
         "permits": |keeper| keeper.semaphore("permits").acquire();

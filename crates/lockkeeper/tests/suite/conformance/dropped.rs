@@ -72,7 +72,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         ),
         (
             "fenced",
-            call(move |keeper| async move { keeper.fenced_mutex("fenced").lease(lease).lock().await.map(drop) }),
+            call(move |keeper| async move { keeper.redisson_fenced_mutex("fenced").lease(lease).lock().await.map(drop) }),
         ),
         (
             "spin",
@@ -152,7 +152,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
         (
             keeper.mutex("mutex").lock().await.unwrap(),
             keeper.fair_mutex("fair").lock().await.unwrap(),
-            keeper.fenced_mutex("fenced").lock().await.unwrap(),
+            keeper.redisson_fenced_mutex("fenced").lock().await.unwrap(),
             keeper.spin_mutex("spin").lock().await.unwrap(),
             keeper
                 .multi_mutex(["multi:1", "multi:2", "multi:3"])

@@ -7,15 +7,15 @@ use crate::fixture::{soon, spawn};
 
 const STAGES: Stages = Stages::ONE_LAYOUT;
 
-#[test(on = STAGES.needing(&[Capability::FencedMutex]).core())]
+#[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]).core())]
 async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut last = None;
     for round in 0..10 {
         let keeper = if round % 2 == 0 { &first } else { &second };
-        let guard = keeper.fenced_mutex("ledger").lock().await.unwrap();
+        let guard = keeper.redisson_fenced_mutex("ledger").lock().await.unwrap();
         assert!(matches!(
-            first.fenced_mutex("ledger").try_lock().await,
+            first.redisson_fenced_mutex("ledger").try_lock().await,
             Err(Error::Busy { .. })
         ));
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
@@ -25,12 +25,12 @@ async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.needing(&[Capability::FencedMutex]))]
+#[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]))]
 async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut last = None;
     for round in 0..10 {
-        let (mutex, other) = (first.mutex("both"), second.fenced_mutex("both"));
+        let (mutex, other) = (first.mutex("both"), second.redisson_fenced_mutex("both"));
         let (mutex, other) = if round % 2 == 0 { (mutex, other) } else { (other, mutex) };
         let guard = mutex.lock().await.unwrap();
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
@@ -40,9 +40,9 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
     }
 }
 
-#[test(on = STAGES.needing(&[Capability::FencedMutex]).shared_layer())]
+#[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]).shared_layer())]
 async fn the_plain_layout_has_no_fenced_mutex(stage: Stage) {
-    let mutex = stage.keeper().await.fenced_mutex("a").layout(Layout::Plain);
+    let mutex = stage.keeper().await.redisson_fenced_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.try_lock().await, "layout: a fenced mutex");
 }
 

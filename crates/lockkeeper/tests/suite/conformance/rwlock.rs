@@ -215,7 +215,7 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
 
     let (reader, twin) = (lock.read().await.unwrap(), keeper.mutex("one"));
     let writer = other.rwlock("two").write().await.unwrap();
-    let fenced = stage.only_redis([keeper.fenced_mutex("one")]);
+    let fenced = stage.only_redis([keeper.redisson_fenced_mutex("one")]);
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
         assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
     }

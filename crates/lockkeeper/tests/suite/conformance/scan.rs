@@ -100,11 +100,11 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     participant.abort();
 }
 
-#[test(on = STAGES.needing(&[Capability::PlainLayout, Capability::FencedMutex, Capability::CountingSemaphore]))]
+#[test(on = STAGES.needing(&[Capability::PlainLayout, Capability::RedissonFencedMutex, Capability::CountingSemaphore]))]
 async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage) {
     let keeper = stage.keeper().await;
     let _plain = keeper.mutex("plain").layout(Layout::Plain).lock().await.unwrap();
-    let _fenced = keeper.fenced_mutex("fenced").lock().await.unwrap();
+    let _fenced = keeper.redisson_fenced_mutex("fenced").lock().await.unwrap();
     let counting = keeper.counting_semaphore("counting");
     assert!(counting.try_set_permits(3).await.unwrap());
     counting.acquire(1).await.unwrap();

@@ -1,6 +1,7 @@
 //! Checks of the repository's own sources and pages.
 
 mod advice;
+mod attributes;
 mod determinism;
 mod items;
 mod package;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::items::{Item, is_word, items, resolve, sources};
 
 /// The folders of the programs that use the test kit's runner.
-const PROGRAMS: [&str; 7] = [
+pub(super) const PROGRAMS: [&str; 7] = [
     "crates/lockkeeper/src",
     "crates/lockkeeper/tests",
     "crates/lockkeeper-cli/tests",

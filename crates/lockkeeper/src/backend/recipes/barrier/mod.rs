@@ -42,13 +42,9 @@ pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) ->
         .any(|participant| participant.time_left.unwrap_or_default().is_zero());
     let broken = has_expired_lease || fields.contains_key("broken");
     let waiting = if broken { Vec::new() } else { stored.parties.clone() };
-    let counts = [
-        ("parties", parties),
-        ("waiting", i64::try_from(waiting.len()).unwrap_or(i64::MAX)),
-        ("broken", i64::from(broken)),
-    ];
     let mut found = Inspection::from(ObjectKind::Barrier);
     found.waiting = waiting;
-    found.counts.extend(counts);
+    found.counts.parties = Some(parties);
+    found.counts.is_broken = broken;
     Some(found)
 }

@@ -63,6 +63,8 @@ pub(crate) struct SentinelConfig {
     pub(crate) hosts: Vec<(String, u16)>,
     /// The credentials for the sentinels, which have their own users.
     pub(crate) login: Login,
+    /// The address that the sentinels have announced. It is set only in the copies that word error messages.
+    announced: Option<String>,
 }
 
 impl SentinelConfig {
@@ -120,6 +122,18 @@ impl RedisConfig {
             sentinels: None,
             ..self.clone()
         }
+    }
+
+    /// Returns this configuration, whose messages also name the `master` that the sentinels have announced.
+    ///
+    /// A sentinel may announce an address that this client cannot reach, such as one inside a container network. A
+    /// message with only the sentinel's address would send the user to the wrong server.
+    pub(super) fn announcing(&self, master: &Self) -> Self {
+        let mut config = self.clone();
+        if let Some(sentinels) = &mut config.sentinels {
+            sentinels.announced = Some(master.server());
+        }
+        config
     }
 
     /// Returns this configuration with another user and password.
@@ -180,9 +194,13 @@ impl RedisConfig {
     /// Describes the server for messages: its host and port, its socket path, or the master's name and the sentinels.
     pub(crate) fn server(&self) -> String {
         match (&self.sentinels, self.host_and_port()) {
-            (Some(SentinelConfig { master, hosts, .. }), _) => {
+            (Some(SentinelConfig { master, hosts, announced, .. }), _) => {
                 let hosts: Vec<_> = hosts.iter().map(|(host, port)| authority(host, *port)).collect();
-                format!("{master} of {}", hosts.join(","))
+                let hosts = hosts.join(",");
+                match announced {
+                    Some(address) => format!("{address} (the address that the sentinels {hosts} announce for {master})"),
+                    None => format!("{master} of {hosts}"),
+                }
             }
             (None, Some((host, port))) => authority(host, port),
             (None, None) => self.info.addr().to_string(),

@@ -52,6 +52,7 @@ impl Connection {
         let timeout = connect_timeout(server);
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
+            let config = config.announcing(&endpoint.config);
             tokio::select! {
                 biased;
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
@@ -65,7 +66,7 @@ impl Connection {
             format!(" (if this port has no TLS, {})", tls.plain_text_advice())
         });
         let silence = no_reply("connection", timeout);
-        let timed_out = move |_| StepError::not_sent(format!("{}: {silence}{hint}", server.config.server()));
+        let timed_out = move |_| StepError::not_sent(format!("{}: {silence}{hint}", server.description()));
         Box::pin(async move {
             let login = server.config.options.current_login(&server.config.server()).await?;
             let config = server.config.with_login(&login);

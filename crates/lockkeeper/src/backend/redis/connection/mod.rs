@@ -164,7 +164,7 @@ impl Connection {
         reply: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, StepError> {
         let began = Instant::now();
-        let timed_out = |_| StepError::no_answer(self.server.config.server(), began.elapsed());
+        let timed_out = |_| StepError::no_answer(self.server.description(), began.elapsed());
         timeout_at(until, reply).await.map_err(timed_out)?
     }
 

@@ -96,6 +96,11 @@ impl Sentinels {
         Err(self.no_majority(&votes, &failures))
     }
 
+    /// The master that the latest lookup has found.
+    pub(super) fn last_endpoint(&self) -> Option<Arc<Endpoint>> {
+        lock(&self.state).master.as_ref().map(|(_, endpoint)| Arc::clone(endpoint))
+    }
+
     /// Builds the error for a lookup without a majority. A vote is `None` if that sentinel does not know the master's
     /// name.
     fn no_majority(&self, votes: &[Option<HostAndPort>], failures: &[StepError]) -> StepError {

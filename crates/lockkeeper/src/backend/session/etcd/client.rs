@@ -245,7 +245,7 @@ impl EtcdClient {
             stagger: self.hedge_delay().min(self.config.options.connect_timeout / 4),
             // An attempt that began during an outage may hang even after the outage has ended. Start further attempts
             // early enough that the shortest session does not expire in the meantime.
-            repeat_after: (shortest / 8).max(NO_REPLY_AFTER),
+            retry_after: (shortest / 8).max(NO_REPLY_AFTER),
             timeout,
         };
         let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();

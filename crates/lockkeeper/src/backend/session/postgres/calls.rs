@@ -78,7 +78,7 @@ impl Group for CallGroup {
 
     /// A transaction of another session may be skipped. A request serves only one session, so callers with alternating
     /// leases would otherwise need a request each.
-    fn may_pass(&self, call: &QueuedCall) -> bool {
+    fn may_skip(&self, call: &QueuedCall) -> bool {
         matches!(call, QueuedCall::Transact(request, _) if self.batch.is_for_other_session(request))
     }
 

@@ -23,7 +23,7 @@ use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::config::PostgresConfig;
-use super::error::{PRIMARY_ADVICE, malformed_reply, to_error, to_reading_error};
+use super::error::{PRIMARY_ADVICE, malformed_reply, to_error};
 use crate::base::task;
 use crate::connect::{Duplex, HostAddress, ServerStream};
 use crate::engine::{Cause, StepError};
@@ -255,7 +255,7 @@ impl PostgresConnection {
         let (schema, names) = (&self.config.quoted_schema, names.join(", "));
         let statement = format!("COPY {schema}.{table} ({names}) TO STDOUT (FORMAT binary)");
         let stream = self.client.copy_out(&statement).await;
-        let stream = stream.map_err(|error| to_reading_error(&self.config, &self.server, &error))?;
+        let stream = stream.map_err(|error| to_error(&self.config, &self.server, &error))?;
         self.checked(BinaryCopyOutStream::new(stream, &types).try_collect().await)
     }
 

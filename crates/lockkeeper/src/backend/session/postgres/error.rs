@@ -16,7 +16,6 @@ use super::config::PostgresConfig;
 use crate::connect::TlsSettings;
 use crate::engine::{Cause, StepError};
 use crate::error::{Refusal, TlsFault};
-use crate::postgres::{grants, reading_grants};
 
 /// Converts the failure of a request to `server`, or of connecting to it.
 pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
@@ -45,22 +44,6 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
         }
         _ => StepError::possible(Cause::Unreachable(format!("{server}: {text}"))),
     }
-}
-
-/// Like [`to_error`], for a request that needs only the right to read.
-pub(super) fn to_reading_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
-    let Some(denial) = error.as_db_error().filter(|error| lacks_grant(error)) else {
-        return to_error(config, server, error);
-    };
-    // Every keeper reads when it connects, even if it is meant for locking. So the advice names both sets of grants.
-    let (schema, role) = (&config.quoted_schema, quoted_role(config));
-    let detail = format!(
-        "{server}: {}; to list and inspect locks, this role needs: {} to lock, it needs instead: {}",
-        denial.message(),
-        reading_grants(schema, &role),
-        grants(schema, &role)
-    );
-    StepError::refused(Refusal::Permission, detail)
 }
 
 /// Whether the role lacks a privilege. An error from row level security has the same code, and is excluded.
@@ -140,18 +123,16 @@ const REPAIR_ADVICE: &str = "if this persists, compare the schema with the SQL t
 pub(super) const PRIMARY_ADVICE: &str =
     "name the primary in the URL, or all servers, as in postgres://one,two/database";
 
-fn quoted_role(config: &PostgresConfig) -> String {
+pub(crate) fn quoted_role(config: &PostgresConfig) -> String {
     let user = config.session.options.login.user.as_deref();
     format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""))
 }
 
-/// The advice for a role that lacks the rights to lock, with the `GRANT` statements that it needs.
+/// The advice for a role that may not create or use the schema.
 pub(crate) fn rights_advice(config: &PostgresConfig) -> String {
-    let (name, role) = (&config.schema, quoted_role(config));
     format!(
-        "if the schema is missing or old, let an administrator run the SQL that `lockkeeper schema {name}` prints; this role \
-         then needs: {}",
-        grants(&config.quoted_schema, &role)
+        "let an administrator run the SQL that `lockkeeper schema {}` prints, and then the GRANTs in its first lines",
+        config.schema
     )
 }
 

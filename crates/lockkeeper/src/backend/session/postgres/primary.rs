@@ -78,14 +78,14 @@ impl PrimarySearch {
         };
         let host = &search.hosts[0].0;
         let timeout = search.timeout;
-        let repeat_after = self.config.session.options.connect_timeout;
+        let retry_after = self.config.session.options.connect_timeout;
         if host.starts_with('/') {
             let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, timeout)));
             return time::timeout(timeout, attempt(None)).await.unwrap_or_else(silence);
         }
         let search = HostSearch {
-            stagger: hedge_delay(repeat_after),
-            repeat_after,
+            stagger: hedge_delay(retry_after),
+            retry_after,
             ..search
         };
         search.run(|address| attempt(Some(address)).boxed()).await

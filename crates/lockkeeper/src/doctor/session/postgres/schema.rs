@@ -5,7 +5,8 @@
 
 use super::facts::PostgresFacts;
 use crate::backend::session::postgres::PostgresConfig;
-use crate::backend::session::postgres::error::rights_advice;
+use crate::backend::session::postgres::error::quoted_role;
+use crate::postgres::grants;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::engine::{Cause, StepError};
@@ -55,9 +56,9 @@ pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, 
 fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
     if !facts.missing_rights.is_empty() {
         let found = format!(
-            "the role lacks {}; {}",
+            "the role lacks {}; it needs: {}",
             facts.missing_rights.join("; "),
-            rights_advice(config)
+            grants(&config.quoted_schema, &quoted_role(config))
         );
         out.add(Serious, "missing-rights", &found)
             .why("Locks cannot be acquired or released.")

@@ -77,7 +77,7 @@ async fn far_processes_are_all_served(place: Place) {
 #[test(paused)]
 async fn a_process_that_misses_its_turns_does_not_keep_them_from_a_younger_one() {
     let bed = Bed::new(Layout::Redisson);
-    let (near, too_far) = (bed.client().fenced_mutex("a"), bed.client());
+    let (near, too_far) = (bed.client().redisson_fenced_mutex("a"), bed.client());
     spawn(async move {
         for _ in 0..10_000 {
             let _guard = near.lock().await.unwrap();
@@ -85,10 +85,10 @@ async fn a_process_that_misses_its_turns_does_not_keep_them_from_a_younger_one()
         }
     });
     too_far.link.set_latency(ms(200));
-    let older = spawn(async move { too_far.fenced_mutex("a").lock().await.map(drop) });
+    let older = spawn(async move { too_far.redisson_fenced_mutex("a").lock().await.map(drop) });
     sleep(secs(20)).await;
     let _guard = far_client(&bed)
-        .fenced_mutex("a")
+        .redisson_fenced_mutex("a")
         .max_wait(secs(60))
         .lock()
         .await
@@ -136,11 +136,11 @@ async fn processes_that_are_each_near_another_node_are_served() {
 async fn a_turn_that_passes_unused_is_the_only_one_for_two_seconds() {
     let bed = Bed::new(Layout::Redisson);
     let near = bed.client();
-    let mutex = near.fenced_mutex("a");
+    let mutex = near.redisson_fenced_mutex("a");
     let mut guard = mutex.lock().await.unwrap();
     let far = [far_client(&bed), far_client(&bed)];
     for client in far.clone() {
-        spawn(async move { client.fenced_mutex("a").lock().await });
+        spawn(async move { client.redisson_fenced_mutex("a").lock().await });
         sleep(ms(300)).await;
     }
     // Both lose a race, and claim the priority after the next one. A try takes no notice.

@@ -82,7 +82,7 @@ async fn a_holder_that_has_waited_releases_in_one_request() {
     let bed = Bed::new(Layout::Redisson);
     let (holder, client) = (bed.client(), bed.client());
     bed.server().occupy(NAME, Layout::Redisson, Some(ms(20)));
-    let guard = holder.fenced_mutex(NAME).lock().await.unwrap();
+    let guard = holder.redisson_fenced_mutex(NAME).lock().await.unwrap();
     let _waiting = locking(&client.fair_mutex(NAME));
     sleep(ROUND_TRIP * 4).await;
     guard.unlock().await.unwrap();

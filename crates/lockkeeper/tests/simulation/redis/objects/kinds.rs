@@ -27,7 +27,7 @@ impl Kind {
         let mutex = match self {
             Self::Ordinary => keeper.mutex(NAME),
             Self::Fair => keeper.fair_mutex(NAME),
-            Self::Fenced => keeper.fenced_mutex(NAME),
+            Self::Fenced => keeper.redisson_fenced_mutex(NAME),
             Self::Spinning => keeper.spin_mutex(NAME),
             Self::Several => return Box::new(keeper.multi_mutex([NAME, "another"]).lock().await.unwrap()),
         };

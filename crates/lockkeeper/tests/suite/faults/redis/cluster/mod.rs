@@ -78,7 +78,7 @@ async fn every_name_is_locked_on_its_own_shard() {
         for (one, other) in [
             (first.mutex(&name), second.mutex(&name)),
             (first.fair_mutex(&name), second.fair_mutex(&name)),
-            (first.fenced_mutex(&name), second.fenced_mutex(&name)),
+            (first.redisson_fenced_mutex(&name), second.redisson_fenced_mutex(&name)),
         ] {
             let guard = soon("the lock", one.lock()).await.unwrap();
             assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));

@@ -45,7 +45,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     let all = first.multi_mutex(&names).lease(lease).lock().await.unwrap();
     assert_eq!(held(&cluster, &names).await, [true; 3]);
     for (name, owner) in all.names().zip(all.owners()) {
-        let single = second.fenced_mutex(name).try_lock().await;
+        let single = second.redisson_fenced_mutex(name).try_lock().await;
         assert!(matches!(single, Err(Error::Busy { .. })), "{single:?}");
         assert_eq!(first.inspect(name).await.unwrap().holders[0].owner, owner);
         assert_eq!(first.inspect(name).await.unwrap().token, all.token_of(name));

@@ -66,7 +66,7 @@ async fn every_kind_of_hold_names_its_process() {
         keeper.mutex("mutex").lease(day).lock().await.unwrap(),
         keeper.mutex("plain").layout(Layout::Plain).lock().await.unwrap(),
         keeper.fair_mutex("fair").lock().await.unwrap(),
-        keeper.fenced_mutex("fenced").lock().await.unwrap(),
+        keeper.redisson_fenced_mutex("fenced").lock().await.unwrap(),
         keeper.rwlock("write").write().await.unwrap(),
         keeper.election("leader").campaign().await.unwrap(),
         keeper.rwlock("read").read().await.unwrap(),

@@ -12,7 +12,7 @@ async fn unsupported_objects_are_refused_before_anything_is_sent() {
     let bed = Bed::from(THREE);
     let keeper = bed.behind_proxy().await;
     let sent = keeper.round_trips();
-    for mutex in [keeper.fair_mutex("a"), keeper.fenced_mutex("a")] {
+    for mutex in [keeper.fair_mutex("a"), keeper.redisson_fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
         assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
         assert_eq!(error.effect(), Effect::None);

@@ -51,7 +51,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     let mutexes = [
         keeper.mutex("a"),
         keeper.mutex("b").layout(Layout::Plain),
-        keeper.fenced_mutex("c"),
+        keeper.redisson_fenced_mutex("c"),
         keeper.fair_mutex("d"),
         keeper.spin_mutex("e"),
     ];

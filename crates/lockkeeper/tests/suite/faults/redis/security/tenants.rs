@@ -42,7 +42,7 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
     let mut guards = Vec::new();
     for name in ["job", "{job}:1"] {
-        guards.push(holder.fenced_mutex(name).try_lock().await.unwrap());
+        guards.push(holder.redisson_fenced_mutex(name).try_lock().await.unwrap());
         let waiter = waiter.mutex(name);
         tokio::spawn(async move { drop(waiter.lock().await) });
     }

@@ -149,7 +149,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "mutex": |keeper| freed(keeper.mutex(NAME).try_lock().await?.unlock().await);
         "fair": |keeper| freed(keeper.fair_mutex(NAME).try_lock().await?.unlock().await);
         "fair wait": |keeper| freed(keeper.fair_mutex(NAME).max_wait(Duration::from_millis(30)).lock().await?.unlock().await);
-        "fenced": |keeper| freed(keeper.fenced_mutex(NAME).try_lock().await?.unlock().await);
+        "fenced": |keeper| freed(keeper.redisson_fenced_mutex(NAME).try_lock().await?.unlock().await);
         "multi": |keeper| freed(keeper.multi_mutex([NAME, "m"]).try_lock().await?.unlock().await);
         "read": |keeper| freed(keeper.rwlock(NAME).try_read().await?.unlock().await);
         "write": |keeper| freed(keeper.rwlock(NAME).try_write().await?.downgrade().await?.unlock().await);
