@@ -1,4 +1,4 @@
-# Builds the program for a tag such as v0.1.0, and attaches the archives to a draft of the release.
+# Builds the CLI for a tag such as v0.1.0, and attaches the archives to a draft of the release.
 name: Release
 
 on:
@@ -23,9 +23,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: cargo build --release --locked -p lockkeeper-cli
-      - name: Check that the tag is the program's version
+      - name: Check that the tag is the CLI's version
         run: test "$(target/release/lockkeeper --version)" = "lockkeeper ${GITHUB_REF_NAME#v}"
-      - name: Pack the program with its manual
+      - name: Pack the CLI with its manual
         run: |
           name=lockkeeper-$GITHUB_REF_NAME-$(rustc --print host-tuple)
           mkdir "$name"

@@ -1,4 +1,4 @@
-//! Re-executes this program.
+//! Runs the CLI's own executable again: to hide a password from `ps`, or to start a helper process of the supervisor.
 
 use crate::arguments::{CleanCommandLine, URL_VARIABLE};
 use std::io;
@@ -17,7 +17,9 @@ pub(crate) fn current_program() -> Command {
     command
 }
 
-/// Re-executes the program with the cleaned arguments, and the URL in its environment. Returns only on failure.
+/// Replaces this process with a new run of the CLI, which gets the cleaned arguments and the URL in its environment.
+///
+/// Returns only on failure.
 #[must_use]
 pub fn re_execute((words, url): &CleanCommandLine) -> io::Error {
     let mut command = current_program();

@@ -1,8 +1,8 @@
-//! The program's exit codes.
+//! The CLI's exit codes.
 
 use std::process::ExitCode;
 
-/// The program's exit status.
+/// The CLI's exit status.
 ///
 /// The codes follow `sysexits.h` and the shell, so that scripts can distinguish a busy lock from a failed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

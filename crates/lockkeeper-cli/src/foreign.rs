@@ -1,4 +1,7 @@
-//! Keys on Redis that may be locks of another library, or the application's data.
+//! The option `--foreign`, for keys on Redis that may be either locks of another library or the application's data.
+//!
+//! A lock that was set with `SET NX` is a string with an expiry, and so is a cache entry. The CLI cannot tell them
+//! apart. Without the option it treats such a key as data, so it neither lists nor unlocks it.
 
 use clap::Args;
 use lockkeeper::{Inspection, Layout, ObjectKind};

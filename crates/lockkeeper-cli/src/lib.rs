@@ -1,4 +1,4 @@
-//! The `lockkeeper` program, as a library so that its tests can reach every part.
+//! The `lockkeeper` CLI. It is built as a library so that its tests can reach every part.
 //!
 //! - [`arguments`]: the syntax of the command line
 //! - [`commands`]: one file per command
@@ -9,7 +9,7 @@
 //! - [`foreign`]: keys that may be locks or the application's data
 //! - [`output`]: tables and JSON
 //! - `runtime`: runs futures on tokio
-//! - [`executable`]: re-executes the program
+//! - [`executable`]: re-executes the CLI
 //! - [`exit`]: exit codes
 
 // `main.rs` reports an unsupported system. Outside Linux, the helpers of `run` and `elect` are unused.
@@ -32,7 +32,7 @@ pub mod supervisor;
 
 use std::process::ExitCode;
 
-/// The program's entry point.
+/// The CLI's entry point.
 #[must_use]
 pub fn main() -> ExitCode {
     #[cfg(target_os = "linux")]

@@ -1,4 +1,7 @@
 //! Polls the locks that match a pattern, for `ls`, `watch` and the console.
+//!
+//! A scan of all keys finds new locks, but is expensive on a large server. So the longer a scan takes, the less often
+//! it runs. Between two scans, a poll only inspects the names that are already known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,12 +14,12 @@ use tokio::time::Instant;
 use crate::foreign::Foreign;
 use crate::report::{LockReport, report};
 
-/// Full scans start at least this many scan durations apart, to limit the load on the server.
+/// The time between the starts of two scans is at least this multiple of a scan's duration, to limit the server's load.
 const SCAN_INTERVAL_FACTOR: u32 = 5;
 /// How many known names are inspected concurrently.
 const MAX_CONCURRENT_INSPECTIONS: usize = 16;
 
-/// The pause between a scan of this duration and the next one, which is at least `every`.
+/// How long to pause after a scan that took `duration`. The pause is at least `every`.
 pub(crate) fn pause_after_scan(duration: Duration, every: Duration) -> Duration {
     (duration * (SCAN_INTERVAL_FACTOR - 1)).max(every)
 }

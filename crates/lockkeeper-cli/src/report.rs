@@ -1,4 +1,6 @@
-//! A lock as the output and the console show it.
+//! Converts the library's `Inspection` of a lock into the report that the CLI prints and the console sends.
+//!
+//! The serialized form of these types is the output of `--json`.
 
 use lockkeeper::{Holder, Inspection, Layout, ObjectKind};
 use serde::{Serialize, Serializer};
@@ -35,7 +37,7 @@ pub struct HolderReport {
     pub held_ms: Option<u64>,
     /// Whether the process is connected, or `None` if that is unknown.
     pub connected: Option<bool>,
-    /// The process, the age and the connection in words.
+    /// A description of the process, the hold's age and the connection, for the text output.
     #[serde(skip)]
     pub description: String,
     /// The session, or on etcd the lease, with which the hold ends.
@@ -72,7 +74,7 @@ pub struct WaiterReport {
     pub ttl_ms: Option<u64>,
     /// The waiter's process, if it is known.
     pub process: Option<ProcessReport>,
-    /// That process in words.
+    /// A description of the waiter's process, for the text output.
     #[serde(skip)]
     pub description: Option<String>,
 }

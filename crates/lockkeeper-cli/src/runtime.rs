@@ -15,13 +15,15 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> tokio::t
 /// Runs a future to completion on `runtime`, and blocks the calling thread meanwhile.
 pub(crate) fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     let mut output = None;
-    // On the heap, because the block below would hold two copies of a large future.
+    // Boxed, because the async block below would otherwise contain two copies of a possibly large future.
     let future = Box::pin(future);
     runtime.block_on::<Pin<&mut dyn Future<Output = ()>>>(pin!(async { output = Some(future.await) }));
     output.expect("the future has completed")
 }
 
-/// Like [`block_on`], and then shuts the runtime down. Dropping it instead would wait for a name lookup that hangs.
+/// Like [`block_on`], and then shuts the runtime down without waiting.
+///
+/// Dropping the runtime instead would block for as long as a DNS lookup hangs.
 pub(crate) fn block_on_and_shut_down<T>(runtime: Runtime, future: impl Future<Output = T>) -> T {
     let output = block_on(&runtime, future);
     runtime.shutdown_background();

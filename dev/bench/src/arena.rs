@@ -1,4 +1,6 @@
-//! Runs the contenders in alternating rounds, so that background load affects them equally.
+//! Runs one workload with each of the compared lock libraries, the *contenders*.
+//!
+//! They take turns in rounds, so that background load on the machine affects them equally.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,6 @@
-//! Many holds or waiters at once, in the worker for Lockkeeper. Any error panics, and so does a lost hold.
+//! Keeps a *crowd* of many holds or waiters alive at once, so that `growth.rs` can measure their cost.
+//!
+//! This runs in Lockkeeper's worker process. Any error panics, and so does a lost hold.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What is measured, and the statistics over the rounds.
+//! The figures that the benchmark measures, such as locks per second, and their statistics over the rounds.
 
 use std::collections::BTreeMap;
 

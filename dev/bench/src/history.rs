@@ -1,4 +1,4 @@
-//! Measures whether a name gets slower with the number of holds that it has had.
+//! Measures whether locking a name gets slower after that name has been locked many times.
 
 use std::time::Duration;
 

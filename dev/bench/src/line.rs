@@ -1,4 +1,4 @@
-//! The workloads. To add one, add an entry to [`LINES`].
+//! The benchmark's workloads, each described by a [`Line`]. To add one, add an entry to [`LINES`].
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the tasks of one process do: they lock and unlock in a loop.
+//! Describes the load that one worker process generates: tasks that lock and unlock in a loop.
 
 use std::fmt;
 use std::time::Duration;

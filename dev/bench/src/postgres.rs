@@ -96,7 +96,7 @@ impl SqlLock {
     /// Acquires the lock, runs `section`, and releases the lock.
     pub(crate) async fn hold_during(&self, section: impl Future<Output = ()>) {
         let connection = self.pool.check_out().await;
-        // A refused upsert locks the row and flushes, so only the first attempt is one.
+        // An upsert locks the row and flushes even if the lock is busy, so only the first attempt is an upsert.
         while !(self.run(&connection, self.has_row.swap(true, Ordering::Relaxed).into())).await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

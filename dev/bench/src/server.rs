@@ -1,4 +1,4 @@
-//! Starts the servers of a deployment, and reads what the clients cost them.
+//! Starts the servers of a deployment, and measures the load that the clients put on them.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -63,10 +63,10 @@ pub(crate) enum Server {
 impl Server {
     pub(crate) async fn start(deployment: Deployment) -> Self {
         // The default of Redis. A node that gets no core for a second must not count as failed.
-        let patient = |node: ServerBuilder| node.config("cluster-node-timeout", "15000");
+        let configure = |node: ServerBuilder| node.config("cluster-node-timeout", "15000");
         match deployment {
             Deployment::Redis => Self::Redis(RedisServer::start()),
-            Deployment::Cluster => Self::Cluster(RedisCluster::start_with(3, false, patient).await),
+            Deployment::Cluster => Self::Cluster(RedisCluster::start_with(3, false, configure).await),
             Deployment::ChecksSlots => Self::Cluster(RedisCluster::start(1, false).await),
             Deployment::Postgres | Deployment::PgBouncer | Deployment::PostgresSlow => {
                 Self::start_postgres(deployment).await

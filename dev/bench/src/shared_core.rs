@@ -1,4 +1,6 @@
-//! Confines processes to one core, so that a round trip costs their work and not the wake-up of an idle core.
+//! Pins the clients and the server to one CPU core.
+//!
+//! The time of a round trip then measures their work. On separate cores, it would include waking an idle core.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! What another process uses, as Linux reports it. Other systems lack these figures.
+//! Reads the resource usage of another process, as Linux reports it. Other systems lack these figures.
 
 use std::fs;
 

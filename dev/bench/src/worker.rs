@@ -1,7 +1,8 @@
-//! Drives a process that runs loads with one contender.
+//! Controls a worker: a process that runs workloads with one contender, that is, one of the compared lock libraries.
 //!
 //! The workers in Go and Java are in `dev/bench/peers`, and this program is its own worker for Rust. A worker reads one
-//! request per line, and replies with a line that starts with `ok`. Any error ends it, and so does a holder too many.
+//! request per line, and replies with a line that starts with `ok`. Any error ends the worker. So does a lock that has
+//! more holders than it allows.
 //!
 //! - `connect URL` closes the client, and makes a new one. Leases and sessions last 30 s.
 //! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The
@@ -124,8 +125,8 @@ impl Worker {
         self.process.write_line(request).expect("the worker runs");
     }
 
-    async fn reply(&mut self, limit: Duration) -> String {
-        let reply = self.process.line_starting_with("ok", limit).await;
+    async fn reply(&mut self, timeout: Duration) -> String {
+        let reply = self.process.line_starting_with("ok", timeout).await;
         let reply = reply.expect("the worker replies");
         if self.freezes {
             self.process.freeze();

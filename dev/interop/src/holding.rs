@@ -47,7 +47,7 @@ impl FromStr for Kind {
 }
 
 impl Kind {
-    /// Acquires the object. A `wait` of `None` has no limit, and zero makes one attempt.
+    /// Acquires the object. A `wait` of `None` has no timeout, and zero makes one attempt.
     ///
     /// # Errors
     ///

@@ -12,4 +12,4 @@ pub mod redis_py;
 pub mod redisson;
 pub mod redlock;
 
-pub use peer::{Peer, PeerThread, Pending, Refused};
+pub use peer::{Peer, PeerError, PeerThread, Pending};

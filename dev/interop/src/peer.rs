@@ -33,15 +33,15 @@ pub struct Peer {
 
 /// An error from the peer: its class and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused(pub String);
+pub struct PeerError(pub String);
 
-impl Display for Refused {
+impl Display for PeerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for PeerError {}
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -147,7 +147,7 @@ impl PeerThread<'_> {
     /// # Panics
     ///
     /// If the peer ends, or hangs.
-    pub async fn attempt(&self, request: impl Display) -> Result<String, Refused> {
+    pub async fn attempt(&self, request: impl Display) -> Result<String, PeerError> {
         self.start(request).answer().await
     }
 
@@ -194,7 +194,7 @@ impl Pending {
     /// # Panics
     ///
     /// If the peer ends, or hangs.
-    pub async fn answer(self) -> Result<String, Refused> {
+    pub async fn answer(self) -> Result<String, PeerError> {
         let line = self.line;
         let Ok(answer) = tokio::time::timeout(ANSWER_TIMEOUT, self.answer).await else {
             panic!("no answer to \"{line}\" after {ANSWER_TIMEOUT:?}");
@@ -202,7 +202,7 @@ impl Pending {
         let answer = answer.unwrap_or_else(|_| panic!("the peer ended before it answered \"{line}\""));
         match answer.split_once(' ') {
             Some(("ok", value)) => Ok(value.to_owned()),
-            Some(("error", text)) => Err(Refused(text.to_owned())),
+            Some(("error", text)) => Err(PeerError(text.to_owned())),
             _ => panic!("\"{line}\" was answered by \"{answer}\""),
         }
     }
@@ -215,7 +215,7 @@ impl Pending {
     pub async fn value<T: FromStr>(self) -> T {
         let line = self.line.clone();
         let value = self.answer().await;
-        let value = value.unwrap_or_else(|refused| panic!("\"{line}\" failed: {refused}"));
+        let value = value.unwrap_or_else(|peer_error| panic!("\"{line}\" failed: {peer_error}"));
         value
             .parse()
             .unwrap_or_else(|_| panic!("\"{line}\" returned \"{value}\""))

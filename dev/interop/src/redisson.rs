@@ -31,7 +31,7 @@ pub fn leaves_latches() -> bool {
 pub struct Times {
     /// The default lease, which is renewed after each third.
     pub watchdog: Duration,
-    /// How long the fair queue keeps a waiter that has no wait limit of its own.
+    /// How long the fair queue keeps a waiter that has no wait timeout of its own.
     pub fair_wait: Duration,
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use lockkeeper_interop::{Peer, Refused};
+use lockkeeper_interop::{Peer, PeerError};
 
 /// A fake peer that answers two requests in reverse order, and exits on request.
 const SHELL: &str = r#"
@@ -26,7 +26,7 @@ async fn answers_find_their_requests() {
     let first = peer.thread("a").start("mutex lock x");
     assert!(first.is_under_way());
     let second = peer.thread("b").attempt("mutex unlock x").await;
-    assert_eq!(second, Err(Refused("Trouble: with mutex unlock x".to_owned())));
+    assert_eq!(second, Err(PeerError("Trouble: with mutex unlock x".to_owned())));
     assert_eq!(first.value::<u64>().await, 7);
 }
 

@@ -46,8 +46,8 @@ const OPTIONS: [&str; 13] = [
 const STARTED: &str = "ChromeDriver was started successfully on port ";
 /// How many ports the driver may try.
 const PORTS: usize = 10;
-/// Time limit for the driver's start and for each of its responses.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for the driver's start and for each of its responses.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A page that draws takes a whole core, so more browsers at once would starve their own tests.
 static BROWSERS_AT_ONCE: Semaphore = Semaphore::const_new(2);
@@ -262,7 +262,7 @@ impl Drop for Browser {
         if let Some(runtime) = self.runtime.take() {
             let (client, (closed, has_closed)) = (self.client.clone(), mpsc::channel());
             runtime.spawn(async move { closed.send(client.close().await.is_ok()) });
-            let _ = has_closed.recv_timeout(LIMIT);
+            let _ = has_closed.recv_timeout(TIMEOUT);
             runtime.shutdown_background();
         }
     }
@@ -287,7 +287,7 @@ impl WebDriverCompatibleCommand for Extension {
 
 /// Waits for the driver's reply to a request about `subject`. Panics if it is an error, or does not arrive in time.
 async fn reply<T, E: Debug>(subject: &str, request: impl Future<Output = Result<T, E>>) -> T {
-    match real_time::timeout(LIMIT, request).await {
+    match real_time::timeout(TIMEOUT, request).await {
         Ok(Ok(value)) => value,
         Ok(Err(error)) => panic!("the driver failed for {subject}: {error:?}"),
         Err(elapsed) => panic!("the driver did not reply for {subject}: {elapsed}"),
@@ -302,7 +302,7 @@ async fn start_driver(program: &Path) -> (Process, u16) {
     let mut problem = None;
     for _ in 0..PORTS {
         let mut driver = Process::start(program, ["--port=0"]).expect("the driver starts");
-        match driver.line_starting_with(STARTED, LIMIT).await {
+        match driver.line_starting_with(STARTED, TIMEOUT).await {
             Ok(port) => return (driver, port.trim_end_matches('.').parse().expect("a port")),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => problem = Some(error),
             Err(error) => panic!("the driver did not print its port: {error}"),

@@ -1,4 +1,4 @@
-//! A relay that stands in for a network. It uses threads, because tokio's timers count whole milliseconds.
+//! A relay that adds latency, as a network would. It uses threads, because tokio's timers count whole milliseconds.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Checks which fault an error for bad input names.
+//! An assertion for calls that the client must reject as invalid input.
 
 use std::fmt::Display;
 

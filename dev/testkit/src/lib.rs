@@ -11,12 +11,12 @@
 //! | [`replicated`] | a master with replicas and sentinels: fail over, cut replication, find the master |
 //! | [`cluster`] | start, kill, freeze and inspect a cluster of masters and replicas |
 //! | [`independent`] | independent masters for a quorum |
-//! | [`managed`] | stand-ins for rented Redis: proxies, checked slots and withheld commands |
+//! | [`managed`] | stand-ins for managed Redis: proxies, checked slots and withheld commands |
 //! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
 //! | [`postgres`] | start, crash, freeze and fail over PostgreSQL, and put PgBouncer or Pgpool-II in front of it |
 //! | [`kubernetes`] | start and kill Kubernetes API servers, and create accounts on them |
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
-//! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
+//! | [`proxy`] | delay, hold, lose, duplicate and cut traffic at an exact request or reply |
 //! | [`relay`] | hold back or cut the traffic of any protocol |
 //! | [`process`] | run worker programs and kill or freeze them |
 //! | `browser` | open pages in a real headless browser (feature `browser`) |
@@ -25,7 +25,7 @@
 //! | [`port`] | choose a port that no other test gets |
 //! | [`skip`] | skip the tests of a server or tool that is not installed |
 //! | [`wait`] | wait for an observable state instead of sleeping |
-//! | [`real_time`] | time limits that hold while tokio's clock is paused |
+//! | [`real_time`] | timeouts that hold while tokio's clock is paused |
 //! | [`clock`] | the clock that timestamps histories |
 //!
 //! The kit panics with advice when it fails itself, for example if no server is installed or a wait times out. A test

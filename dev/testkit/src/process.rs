@@ -132,16 +132,16 @@ impl Process {
         signal::thaw(&self.child);
     }
 
-    /// Waits until it ends, for at most `limit` of real time.
+    /// Waits until it ends, for at most `timeout` of real time.
     ///
     /// # Errors
     ///
     /// [`io::ErrorKind::TimedOut`] if it still runs then; it is left running.
-    pub async fn wait(&mut self, limit: Duration) -> io::Result<ExitStatus> {
+    pub async fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let start = Instant::now();
         while self.is_running() {
-            if start.elapsed() >= limit {
-                let text = format!("process {} still runs after {limit:?}", self.pid());
+            if start.elapsed() >= timeout {
+                let text = format!("process {} still runs after {timeout:?}", self.pid());
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             real_time::sleep(Duration::from_millis(2)).await;
@@ -149,15 +149,15 @@ impl Process {
         self.reap()
     }
 
-    /// Reads the next line of standard output, waiting at most `limit` of real time.
+    /// Reads the next line of standard output, waiting at most `timeout` of real time.
     ///
     /// Dropping the future loses no line.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::TimedOut`] at the limit, [`io::ErrorKind::UnexpectedEof`] if the output is closed.
-    pub async fn next_line(&mut self, limit: Duration) -> io::Result<String> {
-        match real_time::timeout(limit, self.lines.recv()).await {
+    /// [`io::ErrorKind::TimedOut`] at the timeout, [`io::ErrorKind::UnexpectedEof`] if the output is closed.
+    pub async fn next_line(&mut self, timeout: Duration) -> io::Result<String> {
+        match real_time::timeout(timeout, self.lines.recv()).await {
             Ok(Some(line)) => Ok(line),
             Ok(None) => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
@@ -174,11 +174,11 @@ impl Process {
     ///
     /// # Errors
     ///
-    /// As [`next_line`](Self::next_line); the limit is for all lines together.
-    pub async fn line_starting_with(&mut self, prefix: &str, limit: Duration) -> io::Result<String> {
+    /// As [`next_line`](Self::next_line); the timeout is for all lines together.
+    pub async fn line_starting_with(&mut self, prefix: &str, timeout: Duration) -> io::Result<String> {
         let start = Instant::now();
         loop {
-            let line = self.next_line(limit.saturating_sub(start.elapsed())).await?;
+            let line = self.next_line(timeout.saturating_sub(start.elapsed())).await?;
             if let Some(rest) = line.strip_prefix(prefix) {
                 return Ok(rest.to_owned());
             }

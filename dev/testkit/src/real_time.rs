@@ -1,4 +1,4 @@
-//! Time limits that hold while tokio's clock is paused.
+//! Timeouts that count real time, even while tokio's clock is paused.
 //!
 //! A paused tokio clock jumps forward whenever the runtime is idle. A `tokio::time` timeout would therefore expire
 //! while a real server is still working. These timers run on a plain thread instead.
@@ -18,12 +18,12 @@ use tokio::sync::oneshot;
 /// The error of a [`timeout`] that expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Elapsed {
-    limit: Duration,
+    max_time: Duration,
 }
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "nothing after {:?} of real time", self.limit)
+        write!(f, "nothing after {:?} of real time", self.max_time)
     }
 }
 
@@ -106,19 +106,19 @@ pub async fn sleep(duration: Duration) {
     bell.await.expect("the alarm thread lives");
 }
 
-/// Runs `future` for at most `limit` of real time.
+/// Runs `future` for at most `max_time` of real time.
 ///
 /// # Errors
 ///
-/// [`Elapsed`] if the limit passed first; the future is dropped then.
-pub async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
+/// [`Elapsed`] if the time ran out first; the future is dropped then.
+pub async fn timeout<F: Future>(max_time: Duration, future: F) -> Result<F::Output, Elapsed> {
     let mut future = pin!(future);
-    let mut alarm = pin!(sleep(limit));
+    let mut alarm = pin!(sleep(max_time));
     std::future::poll_fn(|context| {
         if let std::task::Poll::Ready(output) = future.as_mut().poll(context) {
             return std::task::Poll::Ready(Ok(output));
         }
-        alarm.as_mut().poll(context).map(|()| Err(Elapsed { limit }))
+        alarm.as_mut().poll(context).map(|()| Err(Elapsed { max_time }))
     })
     .await
 }

@@ -1,4 +1,4 @@
-//! The stores that have sessions.
+//! Lists the stores that have sessions: etcd, ZooKeeper and PostgreSQL.
 
 use std::fmt;
 

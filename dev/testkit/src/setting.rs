@@ -1,4 +1,4 @@
-//! Numbers from the environment that steer random tests.
+//! Reads numeric settings of the random tests, such as the seed, from environment variables.
 
 /// The number in an environment variable, if that is set.
 ///

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// How long a process may take to stop or to run again after the signal.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pid of an unreaped child, which the system cannot have reused.
 pub(crate) fn own_pid(child: &Child) -> Option<Pid> {
@@ -48,8 +48,8 @@ pub(crate) fn wait_for_state(pid: Pid, wanted: &str, reached: impl Fn(char) -> b
             return;
         }
         assert!(
-            start.elapsed() < LIMIT,
-            "process {pid} is not {wanted} after {LIMIT:?}: {states:?}"
+            start.elapsed() < TIMEOUT,
+            "process {pid} is not {wanted} after {TIMEOUT:?}: {states:?}"
         );
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -1,4 +1,4 @@
-//! Extends the URL of a server.
+//! Appends parameters to the URL of a server.
 
 /// Appends `parameters`, such as `replicas=1&response-timeout=500ms`, to a URL that may already have some.
 #[must_use]

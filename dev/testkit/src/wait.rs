@@ -49,8 +49,8 @@ impl<T: Debug, E: Debug> Observation for Result<T, E> {
 
 /// Polls every few milliseconds until the state is reached, and returns its value.
 ///
-/// Uses real time, so it works while tokio's clock is paused. A check that hangs counts against the limit. Dropping the
-/// future stops the polling.
+/// Uses real time, so it works while tokio's clock is paused. A check that hangs counts against the timeout. Dropping
+/// the future stops the polling.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -67,20 +67,20 @@ impl<T: Debug, E: Debug> Observation for Result<T, E> {
 ///
 /// # Panics
 ///
-/// With the description and the last observation, if the state is not reached within `limit`.
+/// With the description and the last observation, if the state is not reached within `timeout`.
 pub async fn wait_until<O: Observation>(
     description: &str,
-    limit: Duration,
+    timeout: Duration,
     mut check: impl AsyncFnMut() -> O,
 ) -> O::Reached {
     let start = Instant::now();
     let mut last: Option<O> = None;
     loop {
-        let left = limit.saturating_sub(start.elapsed());
-        // Give each check a minimum time, or a short limit might allow no check at all.
+        let left = timeout.saturating_sub(start.elapsed());
+        // Give each check a minimum time, or a short timeout might allow no check at all.
         let Ok(seen) = real_time::timeout(left.max(POLL_INTERVAL), check()).await else {
             panic!(
-                "{TIMEOUT_MARK}waited {limit:?} for {description}: the last check did not end; the previous one returned: {last:?}"
+                "{TIMEOUT_MARK}waited {timeout:?} for {description}: the last check did not end; the previous one returned: {last:?}"
             );
         };
         let seen = match seen.reached() {
@@ -88,8 +88,8 @@ pub async fn wait_until<O: Observation>(
             Err(seen) => seen,
         };
         assert!(
-            start.elapsed() < limit,
-            "{TIMEOUT_MARK}waited {limit:?} for {description}: last seen {seen:?}"
+            start.elapsed() < timeout,
+            "{TIMEOUT_MARK}waited {timeout:?} for {description}: last seen {seen:?}"
         );
         last = Some(seen);
         real_time::sleep(pause_after(start.elapsed())).await;
@@ -100,16 +100,16 @@ pub async fn wait_until<O: Observation>(
 ///
 /// # Panics
 ///
-/// With the description and the last observation, if the state is not reached within `limit`.
+/// With the description and the last observation, if the state is not reached within `timeout`.
 #[track_caller]
-pub fn block_until<O: Observation>(description: &str, limit: Duration, mut check: impl FnMut() -> O) -> O::Reached {
+pub fn block_until<O: Observation>(description: &str, timeout: Duration, mut check: impl FnMut() -> O) -> O::Reached {
     let start = Instant::now();
     loop {
         match check().reached() {
             Ok(reached) => return reached,
             Err(seen) => assert!(
-                start.elapsed() < limit,
-                "{TIMEOUT_MARK}waited {limit:?} for {description}: last seen {seen:?}"
+                start.elapsed() < timeout,
+                "{TIMEOUT_MARK}waited {timeout:?} for {description}: last seen {seen:?}"
             ),
         }
         std::thread::sleep(pause_after(start.elapsed()));

@@ -104,7 +104,7 @@ pub(crate) fn router(state: State, hosts: Hosts, request_timeout: Duration) -> R
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::from_fn_with_state(request_timeout, layers::enforce_timeout))
-        .layer(middleware::from_fn(layers::refuse_cross_site))
+        .layer(middleware::from_fn(layers::reject_cross_site))
         .layer(middleware::from_fn_with_state(hosts, layers::check_host))
         .layer(middleware::from_fn(layers::protect))
         .layer(middleware::from_fn(layers::observe))

@@ -73,7 +73,7 @@ pub struct ServeArguments {
     #[arg(long, env = "FLASH_SALE_MAX_CONNECTIONS", value_name = "NUMBER", default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub max_connections: u32,
 
-    /// Time limit for a whole request
+    /// Timeout for a whole request
     #[arg(long, env = "FLASH_SALE_REQUEST_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub request_timeout: Duration,
 

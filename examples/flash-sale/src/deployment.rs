@@ -64,8 +64,8 @@ impl Deployment {
 
     /// An error message if any of the `wanted` strategies is unsupported.
     pub(crate) fn unsupported_reason(self, wanted: &[Strategy]) -> Option<String> {
-        let refused = wanted.iter().filter(|strategy| !self.supports(**strategy));
-        let names: Vec<_> = refused.map(|strategy| strategy.name()).collect();
+        let unsupported = wanted.iter().filter(|strategy| !self.supports(**strategy));
+        let names: Vec<_> = unsupported.map(|strategy| strategy.name()).collect();
         if names.is_empty() {
             return None;
         }

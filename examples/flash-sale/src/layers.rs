@@ -36,10 +36,10 @@ pub(crate) async fn observe(request: Request, next: Next) -> Response {
 }
 
 /// Times out slow requests. This cancels a wait for the lock, but a sale that holds the lock completes.
-pub(crate) async fn enforce_timeout(State(limit): State<Duration>, request: Request, next: Next) -> Response {
-    match tokio::time::timeout(limit, next.run(request)).await {
+pub(crate) async fn enforce_timeout(State(timeout): State<Duration>, request: Request, next: Next) -> Response {
+    match tokio::time::timeout(timeout, next.run(request)).await {
         Ok(response) => response,
-        Err(_) => Problem::new(Kind::TimedOut, format!("timed out after {limit:?}")).into_response(),
+        Err(_) => Problem::new(Kind::TimedOut, format!("timed out after {timeout:?}")).into_response(),
     }
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn check_host(State(hosts): State<Hosts>, request: Request, nex
 }
 
 /// Rejects API requests from other sites' pages. Only browsers send `Sec-Fetch-Site`, so other clients are unaffected.
-pub(crate) async fn refuse_cross_site(request: Request, next: Next) -> Response {
+pub(crate) async fn reject_cross_site(request: Request, next: Next) -> Response {
     let site = request.headers().get("sec-fetch-site").map(HeaderValue::as_bytes);
     match site {
         Some(b"cross-site" | b"same-site") if request.uri().path().starts_with("/api/") => {

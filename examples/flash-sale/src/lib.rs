@@ -3,7 +3,7 @@
 //! ```text
 //! main        the program                  arguments   its command line and environment
 //! service     startup and shutdown         connections limits on clients
-//! app         the routes and their layers  layers      time limit, headers, cross-site, metrics
+//! app         the routes and their layers  layers      timeout, headers, cross-site, metrics
 //! api/        the handlers                 problem     errors as RFC 9457 JSON
 //! sale/       how a ticket is sold: one file per strategy
 //! stock/      the stock and the sales in the database

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub const LISTENS: &str = "flash-sale listens on ";
 /// The environment variable for the lock server's password. Unlike an argument, it is not shown by `ps`.
 const PASSWORD: &str = "LOCKKEEPER_PASSWORD";
-/// The time limit for each step after the grace period: sending the last responses and closing the database.
+/// The timeout for each step after the grace period: sending the last responses and closing the database.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit on concurrent connections to the metrics port.
 const MAX_METRICS_CONNECTIONS: usize = 16;

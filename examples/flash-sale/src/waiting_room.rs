@@ -1,7 +1,7 @@
 //! Tracks and limits the buyers in this process.
 //!
-//! The lock server cannot list them. A thousand buyers that wait for a mutex in one process are at most one queue entry
-//! there.
+//! The lock server cannot list these buyers. Even if a thousand of them wait for a mutex in one process, the server
+//! sees at most one queue entry.
 
 use crate::sale::Strategy;
 use metrics::Gauge;

@@ -16,7 +16,7 @@
 //! - **oversold**: tickets sold beyond the initial stock.
 //! - **sold twice** (`lost_updates` in JSON): sales minus the decrease of the stored number.
 //! - **wait**: the time from the start of a purchase to its end, including retries and unlocking.
-//! - **round trips per sale**: all requests for the lock and the stock, including those of refused purchases, divided
+//! - **round trips per sale**: all requests for the lock and the stock, including those of failed purchases, divided
 //!   by the tickets sold. Without a server, each step of the embedded engine or of the stock counts as a request.
 //! - **requests/s**: purchase attempts divided by the time of the sale, without startup and connecting.
 

@@ -1,4 +1,6 @@
-//! The messages between the program and its workers: lines of words on the worker's standard input and output.
+//! The messages between the main process and its workers.
+//!
+//! Each message is one line of words on the worker's standard input or output.
 
 use crate::error::SaleError;
 use crate::tally::Tally;

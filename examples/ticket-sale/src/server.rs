@@ -71,10 +71,10 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn read_password(path: &Path) -> Result<String, SaleError> {
-    let refused = |why: String| SaleError::Usage(format!("cannot read the password file {}: {why}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| refused(error.to_string()))?;
+    let unusable = |why: String| SaleError::Usage(format!("cannot read the password file {}: {why}", path.display()));
+    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(refused("its first line is empty".to_owned())),
+        _ => Err(unusable("its first line is empty".to_owned())),
     }
 }

@@ -27,7 +27,7 @@ pub(crate) enum PurchaseOutcome {
     Sold,
     /// No tickets were left.
     SoldOut,
-    /// The buyer reached the strategy's limit on time or attempts.
+    /// The buyer reached the strategy's timeout, or its limit on attempts.
     GaveUp,
 }
 

@@ -160,7 +160,7 @@ fn bad_usage_is_64_and_help_is_0() {
 }
 
 #[test]
-fn a_url_of_another_store_is_refused_without_showing_its_password() {
+fn a_url_of_another_store_is_rejected_without_showing_its_password() {
     for url in ["etcd://u:canary@127.0.0.1:1", "zookeepers://u:canary@127.0.0.1:1"] {
         let output = sell(&["--redis", url]);
         let message = text(&output.stderr);

@@ -1,4 +1,4 @@
-//! `lockkeeper console`.
+//! The options and the help text of `lockkeeper console`, which serves a web page of the locks.
 
 use super::listing::parse_interval;
 use super::secret::Secret;
@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Environment variable for the console's password, which `ps` must not show.
+/// The environment variable for the console's password. An option would be visible to other users in `ps`.
 pub const CONSOLE_PASSWORD_VARIABLE: &str = "LOCKKEEPER_CONSOLE_PASSWORD";
 /// Environment variable for the force-unlock token. Without it, each start generates a new token.
 pub const CONSOLE_TOKEN_VARIABLE: &str = "LOCKKEEPER_CONSOLE_TOKEN";

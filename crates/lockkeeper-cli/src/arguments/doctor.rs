@@ -1,4 +1,4 @@
-//! `lockkeeper doctor`.
+//! The options of `lockkeeper doctor`, which checks whether a server is fit for locks.
 
 use clap::Args;
 

@@ -38,10 +38,10 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_with_a_hint() {
+    fn others_are_rejected_with_a_hint() {
         for text in ["", "ten", "-5s", "5 parsecs", "99999999999999999999s"] {
-            let refusal = parse_duration(text).expect_err(text);
-            assert!(refusal.contains("250ms"), "{text}: {refusal}");
+            let problem = parse_duration(text).expect_err(text);
+            assert!(problem.contains("250ms"), "{text}: {problem}");
         }
         assert!(parse_duration("5").expect_err("no unit").contains("5ms, 5s"));
     }

@@ -1,4 +1,4 @@
-//! `lockkeeper elect`.
+//! The options and the help text of `lockkeeper elect`, which runs a command while this process is the leader.
 
 use super::server::ServerArguments;
 use super::work::WorkArguments;

@@ -41,7 +41,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Read the manual", "man | man -l -"),
 ];
 
-/// The subcommands whose first example the program's own help shows.
+/// The subcommands whose first example appears in the top-level `lockkeeper --help`.
 const OVERVIEW: [&str; 4] = ["run", "show", "ls", "doctor"];
 
 fn matching(path: &str) -> impl Iterator<Item = String> {
@@ -53,7 +53,9 @@ pub(super) fn first_example(path: &str) -> Option<String> {
     matching(path).next()
 }
 
-/// The examples of a subcommand such as `scripts load`, as indented paragraphs. An empty path means the program.
+/// Formats the examples of a subcommand, such as `scripts load`, as indented paragraphs.
+///
+/// An empty `path` selects the examples for the top-level help.
 #[must_use]
 pub fn examples(path: &str) -> String {
     let paragraphs: Vec<_> = match path {

@@ -1,4 +1,4 @@
-//! `lockkeeper ls` and `lockkeeper watch`.
+//! The options and the help text of `lockkeeper ls` and `lockkeeper watch`, which list locks.
 
 use super::duration::parse_duration;
 use super::server::ServerArguments;

@@ -1,4 +1,4 @@
-//! `lockkeeper show` and `lockkeeper unlock`.
+//! The options of `lockkeeper show` and `lockkeeper unlock`, the two commands that act on one existing lock.
 
 use super::server::ServerArguments;
 use crate::foreign::Foreign;

@@ -1,4 +1,6 @@
 //! The syntax of the command line. [`crate::commands`] implements the commands.
+//!
+//! The types here are parsed by clap, so the doc comments on their options and subcommands are the help that users see.
 
 #[cfg(feature = "console")]
 mod console;

@@ -1,4 +1,4 @@
-//! `lockkeeper schema`.
+//! The options and the help text of `lockkeeper schema`, which prints the SQL that sets up PostgreSQL.
 
 use clap::Args;
 use lockkeeper::postgres::DEFAULT_SCHEMA;

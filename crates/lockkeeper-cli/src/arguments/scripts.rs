@@ -1,4 +1,4 @@
-//! `lockkeeper scripts`.
+//! The options of `lockkeeper scripts`, which lists the library's Lua scripts or loads them into Redis.
 
 use clap::{Args, Subcommand};
 

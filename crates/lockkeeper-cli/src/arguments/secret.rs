@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fmt;
 
-/// A password. Prints as dots.
+/// A password, or a URL that contains one. Its `Debug` output is only `...`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 

@@ -1,4 +1,7 @@
-//! The server's URL and password. The password must never appear in `ps`, logs or errors.
+//! The options that name the server and give its password, which all commands that connect share.
+//!
+//! The password must never appear in `ps`, logs or errors. So this module also takes it off the CLI's own command line,
+//! and out of the environment that child processes inherit.
 
 use super::secret::Secret;
 use clap::Args;
@@ -11,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 
 type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Environment variable for the password, which `ps` must not show.
+/// The environment variable for the server's password. An option would be visible to other users in `ps`.
 pub const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
 /// Environment variable for the server's URL.
 pub const URL_VARIABLE: &str = "LOCKKEEPER_URL";
@@ -57,10 +60,10 @@ impl ServerArguments {
     }
 }
 
-/// A server's URL, and the password that replaces the one in it.
+/// A server's URL, and optionally a password that overrides the one in the URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// It prints without its passwords.
+    /// The server's URL. Printing it leaves out its passwords.
     pub url: StoreUrl,
     /// The password from the file or the environment, at start-up.
     pub password: Option<Secret>,
@@ -79,7 +82,8 @@ pub enum ServerError {
         /// The I/O error.
         problem: std::io::Error,
     },
-    /// No URL is given. A default would lock on another server than the other clients do.
+    /// No URL is given. There is no default, because it could name a different server from the one that other clients
+    /// lock on.
     #[error(
         "no server is given; set LOCKKEEPER_URL or pass --url, with the URL that the lock's other users have, such as \
          redis://host or postgres://user@host/database (cron and sudo do not pass your variables on)"
@@ -116,9 +120,11 @@ impl Server {
         self
     }
 
-    /// Returns a credentials function that reads the password file again, or `None` if the password is fixed.
+    /// Returns a function that reads the password file again for each connection, so that the password can be rotated.
     ///
-    /// If the file was removed or is being rewritten, the function returns the last password.
+    /// Returns `None` if there is no file that can be read again.
+    ///
+    /// If the file was removed or is being rewritten, the function returns the last password that it has read.
     pub(crate) fn credentials(&self) -> Option<impl Fn(String) -> Ready<CredentialsResult> + use<>> {
         let (path, last) = (self.password_file.clone()?, Mutex::new(self.password.clone()?));
         Some(move |_| {
@@ -132,30 +138,30 @@ impl Server {
 }
 
 pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
-    let refused = |problem| ServerError::PasswordFile {
+    let unusable = |problem| ServerError::PasswordFile {
         path: path.to_owned(),
         problem,
     };
-    let text = std::fs::read_to_string(path).map_err(refused)?;
+    let text = std::fs::read_to_string(path).map_err(unusable)?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(Secret::new(line.to_owned())),
-        _ => Err(refused(std::io::Error::new(
+        _ => Err(unusable(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
             "its first line is empty",
         ))),
     }
 }
 
-/// A command line without a URL that has a password, and that URL.
+/// The result of [`hide_passwords`]: the command line without its `--url` option, and the URL that was removed.
 pub type CleanCommandLine = (Vec<OsString>, Secret);
 
-/// Takes a URL with a password off a command line.
+/// Removes `--url` from a command line if that URL contains a password.
 ///
-/// The program then re-executes itself with the result, so that `ps` no longer shows them. Returns `None` if there are
-/// no passwords.
+/// Other users can read a command line with `ps`. So the CLI re-executes itself with the cleaned command line, and
+/// passes the URL in the environment. Returns `None` if there is no password to hide.
 #[must_use]
 pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
-    // An option before the subcommand is a usage error, which must not depend on a password.
+    // `--url` before the subcommand is a usage error. Removing the option would hide that error.
     if words.get(1)?.to_string_lossy().starts_with(URL_OPTION) {
         return None;
     }
@@ -187,7 +193,9 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
     Some((clean, hidden?))
 }
 
-/// The variables that may hold the password, each with the value that a child may inherit.
+/// Lists the environment variables that may contain the password, each with a value that is safe for a child process.
+///
+/// `None` means that the variable must be removed.
 #[must_use]
 pub fn inheritable() -> [(&'static str, Option<String>); 2] {
     let url = std::env::var(URL_VARIABLE).ok();

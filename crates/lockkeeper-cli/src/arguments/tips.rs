@@ -1,4 +1,4 @@
-//! Tips for the usage errors of newcomers, and of those who know `flock`.
+//! Adds tips to usage errors, for newcomers and for users who try the options of `flock`.
 
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use std::ffi::OsString;
@@ -8,7 +8,8 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let mut tips = Vec::new();
     match (error.kind(), words.get(1).and_then(|word| word.to_str())) {
-        // Only a mistyped `unlock` may lead to that subcommand, because it frees the lock of another client.
+        // Clap suggests `unlock` for a word such as `lock`. That advice is dangerous, because `unlock` frees the lock
+        // of another client. So it is kept only for words that look like a mistyped `unlock`.
         (ErrorKind::InvalidSubcommand, Some(word))
             if !word.starts_with('u') && context(ContextKind::SuggestedSubcommand).contains("unlock") =>
         {
@@ -36,6 +37,7 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
     error
 }
 
+/// What to use with `lockkeeper run` instead of an option of `flock`.
 fn in_place_of_flocks(option: &str) -> Option<&'static str> {
     Some(match option {
         "-n" | "--nb" | "--nonblock" | "--nonblocking" => "'--wait 0'",

@@ -60,12 +60,14 @@ impl WorkArguments {
         words
     }
 
-    /// The command's name without its folder. It leaves out the arguments, which may contain secrets.
+    /// The command's file name, which other clients see as the holder's program.
+    ///
+    /// The directory and the arguments are left out, because arguments may contain secrets.
     #[must_use]
     pub fn program(&self) -> &str {
         let command = self.command.first().and_then(|word| word.to_str());
         let word = command.and_then(|command| command.split_whitespace().next());
-        // A script can also begin with an assignment, such as that of a password.
+        // With `--shell`, the first word may be an assignment such as `PASSWORD=secret`, which must not be shown.
         let is_path = |word: &&str| word.chars().all(|one| one.is_alphanumeric() || "/._-+~@".contains(one));
         let name = word
             .filter(is_path)

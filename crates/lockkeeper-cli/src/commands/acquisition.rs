@@ -1,4 +1,8 @@
 //! Acquires and releases any kind of lock through one interface, for `run` and `elect`.
+//!
+//! The library has different types for mutexes, sets of locks, jobs and elections. This module turns a `LockRequest`
+//! into the right library call, and wraps the result as an `Acquired`. The holder thread (`holder.rs`) then treats all
+//! kinds alike.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -18,10 +22,11 @@ use super::timeouts::{Retries, no_reply, with_deadline};
 use crate::arguments::Server;
 use crate::supervisor::HeldName;
 
-/// The acquired locks.
+/// The locks that were acquired for a request, whatever their kind.
 pub(super) struct Acquired {
+    /// Reports how long the locks remain valid, and whether one of them is lost.
     pub(super) handle: HoldHandle<()>,
-    /// In the order of the request.
+    /// The name, owner id and token of each lock, in the order of the request.
     pub(super) names: Vec<HeldName>,
     /// Releases the locks. The argument is whether to record the success of a job first.
     pub(super) release: Release,
@@ -39,14 +44,18 @@ impl Acquired {
         }
     }
 
-    /// Runs the job up to the start of its work. Returns `None` if it skips.
+    /// Starts a job, and returns once the job's work may begin. Returns `None` if this period's run is already
+    /// recorded.
     ///
-    /// The work only waits for the command's result. The call is not polled in the meantime, so it cannot release a lost
-    /// lock while the supervisor is still stopping the command.
+    /// `Job::run` expects the work as a closure, but the real work is the command, which the main thread runs. So the
+    /// closure only reports that it has started, and then waits for the command's result.
+    ///
+    /// The future of `Job::run` is not polled again until the release. Otherwise it could release a lost lock while the
+    /// supervisor is still stopping the command.
     async fn of_job(job: Job) -> Result<Option<Self>, Error> {
         let (on_start, started) = oneshot::channel();
         let (on_end, has_succeeded) = oneshot::channel();
-        // The error is `None` if it is the command that has failed.
+        // The work fails with `None` if the command has failed. The library's own errors become `Some`.
         let work = async |hold: HoldHandle| {
             drop(on_start.send(hold));
             has_succeeded.await.unwrap_or(false).then_some(()).ok_or(None)
@@ -68,11 +77,11 @@ impl Acquired {
         }))
     }
 
-    /// Returns `None` unless the candidate leads.
+    /// Wraps the candidate's current term. Returns `None` if the candidate is not the leader.
     fn of_term(candidacy: Candidacy) -> Option<Self> {
         let handle = candidacy.hold()?;
         let owner = candidacy.owner(handle.token())?;
-        // The command runs for this term only, so the candidacy must not win another.
+        // The command runs for this term only. So if the term is lost, resign before the candidacy can win another.
         let (lost, deposed) = (handle.lost(), candidacy.clone());
         tokio::spawn(lost.then(|_| async move { drop(deposed.resign().await) }));
         Some(Self {
@@ -124,7 +133,8 @@ pub(super) async fn acquire(
     request: &LockRequest,
     deadline: Option<Instant>,
 ) -> Result<Acquired, AcquireError> {
-    // Most calls enforce the wait themselves. This timeout also limits a single attempt.
+    // Most library calls enforce the wait timeout themselves. This outer timeout also covers the single attempt of
+    // `--wait 0`.
     let acquisition = with_deadline(
         deadline.map(|deadline| deadline + MAX_OVERRUN),
         Box::pin(acquire_with_retries(keeper, server, request, deadline)),
@@ -146,7 +156,9 @@ pub(super) async fn acquire(
     }
 }
 
-/// Acquires the locks, and starts again for as long as the server refuses a login that it has accepted before.
+/// Acquires the locks, and retries while the server refuses a login that it has accepted before.
+///
+/// That happens while the password is being changed. `login.rs` decides whether an error is of this kind.
 async fn acquire_with_retries(
     keeper: &Keeper,
     server: &Server,
@@ -156,7 +168,8 @@ async fn acquire_with_retries(
     let (mut rest, mut refusals) = (request.clone(), Refusals::default());
     loop {
         let error = match with_reports(keeper, request, Box::pin(acquire_locks(keeper, &rest))).await {
-            // A job has not logged in before, and another call could belong to another period.
+            // A job is not retried. It connects lazily, so its login may never have worked, and a second call could
+            // fall into another period.
             Err(error) if !request.is_single_attempt() && !request.is_job() => error,
             outcome => return outcome,
         };
@@ -172,7 +185,7 @@ async fn has_no_permits(keeper: &Keeper, name: &str) -> bool {
     matches!(keeper.inspect(name).await, Ok(found) if found.kind.is_none())
 }
 
-/// Returns `None` if a job skips.
+/// Makes the library call for the request's kind of lock. Returns `None` if a job's run is already recorded.
 async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<Acquired>, Error> {
     let (names, first) = (&request.names, &request.names[0]);
     let all = |add: &dyn Fn(MultiLock, &String) -> MultiLock| names.iter().fold(MultiLock::new(), add);
@@ -215,7 +228,7 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
     Ok(Some(Acquired::of_all(with_settings!(all, request).lock().await?)))
 }
 
-/// Waits until this process is the leader. It reports an outage, and fails on any other error.
+/// Waits until this process is the leader. Transient errors are printed, and any other error ends the wait.
 async fn first_term(candidacy: Candidacy) -> Result<Acquired, Error> {
     let (mut changes, mut retries) = (candidacy.clone(), Retries::default());
     loop {

@@ -1,4 +1,4 @@
-//! `lockkeeper completions SHELL`.
+//! `lockkeeper completions SHELL`: prints the completion script for a shell.
 
 use super::print_document;
 use crate::arguments::command;

@@ -1,4 +1,4 @@
-//! `lockkeeper console`.
+//! `lockkeeper console`: connects to the lock server, and runs the web console until a signal stops it.
 
 use super::server::{close, connect_eventually, exit_for, resolve};
 use super::{print_document, print_error};

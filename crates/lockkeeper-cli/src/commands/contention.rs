@@ -1,4 +1,8 @@
-//! Explains who keeps `run` or `elect` from a lock, during the wait and after it.
+//! Tells the user why `run` or `elect` is not getting its lock.
+//!
+//! `with_reports` prints who holds the lock while the CLI waits. `explain` builds the error message after the wait has
+//! failed. Both inspect the lock on the server. `confirm_server` distinguishes a busy lock from a server that has
+//! stopped replying, because the two have different exit codes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,13 +17,15 @@ use super::server::exit_for;
 use super::timeouts::{CLEANUP_TIMEOUT, no_reply};
 use crate::exit::Exit;
 
-/// How long a wait lasts before it is reported. The inspection for that report may take as long again.
+/// How long the CLI waits for a lock before it prints why. This is also the timeout of the inspection for that report.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// The pause between two reports with `--verbose`.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// A shorter wait can time out before the library has had a reply, or has found the server unreachable.
+/// The shortest wait whose timeout says something about the lock.
+///
+/// A shorter wait can time out before the library has received a reply, or has found the server unreachable.
 const MIN_CONCLUSIVE_WAIT: Duration = Duration::from_millis(300);
-/// The last part of a timed wait, in which the server must reply.
+/// How long before the end of `--wait` the CLI checks that the server still replies, and the timeout of that check.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The explanation for a semaphore that was never initialized.
@@ -39,7 +45,7 @@ pub(super) struct AcquireError {
 }
 
 impl AcquireError {
-    /// The result of a job that needs no lock any more. It is the only one with [`Exit::Success`].
+    /// The outcome for a job whose run is already recorded. No other `AcquireError` has [`Exit::Success`].
     pub(super) fn skipped(name: &str) -> Self {
         Self {
             message: format!("skipping \"{name}\": the run of this period is already recorded"),
@@ -59,9 +65,13 @@ impl From<Error> for AcquireError {
     }
 }
 
-/// Checks that the server replies at the end of a timed wait. Fails at the deadline, unless the wait is very short.
+/// Checks that the server still replies shortly before the `--wait` timeout expires.
 ///
-/// A waiter sends few requests, so its timeout alone does not show that the server is still there.
+/// A waiter sends few requests, so it may not notice that the server has gone down. Its timeout would then be reported
+/// as a busy lock. So this function inspects the lock during the last `CONFIRM_TIMEOUT` of the wait.
+///
+/// If the server is unreachable, the error is returned at the deadline. After a very short wait it can come later,
+/// because the check always gets its whole timeout.
 pub(super) async fn confirm_server(
     keeper: &Keeper,
     request: &LockRequest,
@@ -82,15 +92,15 @@ pub(super) async fn confirm_server(
     Err(error)
 }
 
-/// Explains a failed acquisition.
+/// Builds the error for a lock that was busy or whose wait timed out. Inspects the lock to name its holders.
 pub(super) async fn explain(
     keeper: &Keeper,
     request: &LockRequest,
     error: Error,
     deadline: Option<Instant>,
 ) -> AcquireError {
-    // Unlike a timeout, a refusal shows that the lock was in use.
-    let was_refused = !matches!(error, Error::TimedOut { .. });
+    // Unlike a timeout, a busy reply proves that the lock was in use.
+    let was_busy = !matches!(error, Error::TimedOut { .. });
     let (name, last_holders, wait) = match error {
         Error::Busy { name, .. } => (name, None, None),
         // A job times out without `--wait` too.
@@ -99,7 +109,7 @@ pub(super) async fn explain(
         } => (name, held_by, request.wait.or(Some(waited))),
         error => return error.into(),
     };
-    // An error has the escaped name, which may differ from the requested one.
+    // The name in an error is escaped, so it may match none of the requested names.
     let names = match request.names.iter().find(|requested| **requested == name) {
         Some(name) => std::slice::from_ref(name),
         None => request.reported_names(),
@@ -118,7 +128,7 @@ pub(super) async fn explain(
         None if wait.is_some_and(|wait| wait < MIN_CONCLUSIVE_WAIT) => {
             ("the server did not reply in time".to_owned(), false)
         }
-        None if was_refused => ("it was in use".to_owned(), true),
+        None if was_busy => ("it was in use".to_owned(), true),
         None if found.is_none() => (UNREADABLE.to_owned(), true),
         None => (NOT_GRANTED.to_owned(), false),
     };
@@ -130,9 +140,9 @@ pub(super) async fn explain(
     }
 }
 
-/// Runs the acquisition, and reports why if it has to wait. The report never delays it.
+/// Runs the acquisition, and prints the reason if it has to wait. The report never delays the acquisition.
 pub(super) async fn with_reports<T>(keeper: &Keeper, request: &LockRequest, acquisition: impl Future<Output = T>) -> T {
-    // Every replica of a job but one waits, and cron would mail that report each time.
+    // All replicas of a job except one have to wait, and cron would mail their reports after every run.
     let is_quiet = request.verbosity.quiet || request.is_job() && !request.verbosity.verbose;
     let is_wanted = !is_quiet && !request.is_single_attempt();
     tokio::select! {
@@ -148,7 +158,7 @@ async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
         sleep(REPORT_AFTER).await;
         let failure = keeper.take_last_failure();
         match find_blocked(keeper, names, REPORT_AFTER).await {
-            // That was reported before the wait.
+            // `acquire_locks` has already reported the missing permits.
             Ok(found) if lacks_permits(request, &found) => {}
             Ok(found) => match obstacle(request, &found).or(failure.as_ref().map(Error::to_string)) {
                 Some(reason) => print_error(format_args!("waiting for {}: {reason}", request.describe(&found.name))),
@@ -167,9 +177,11 @@ async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
     }
 }
 
-/// Inspects the names within `limit`, and returns the first that is in use, or else any. Fails if all do.
-async fn find_blocked(keeper: &Keeper, names: &[String], limit: Duration) -> Result<Inspection, Error> {
-    let deadline = Instant::now() + limit;
+/// Inspects the names within `time_allowed`, and returns the first one that is in use, or else any of them.
+///
+/// Fails if no inspection succeeds.
+async fn find_blocked(keeper: &Keeper, names: &[String], time_allowed: Duration) -> Result<Inspection, Error> {
+    let deadline = Instant::now() + time_allowed;
     let all = timeout_at(deadline, join_all(names.iter().map(|name| keeper.inspect(name)))).await;
     let rank = |found: &Inspection| (!found.is_held(), found.kind.is_none());
     let mut found = all
@@ -186,7 +198,7 @@ fn lacks_permits(request: &LockRequest, found: &Inspection) -> bool {
     matches!(request.lock_type, LockType::Permit(None)) && found.kind.is_none()
 }
 
-/// Says what keeps the request from the inspected lock, if anything does.
+/// Describes what blocks the request, such as the lock's holders. Returns `None` if the inspection shows no obstacle.
 fn obstacle(request: &LockRequest, found: &Inspection) -> Option<String> {
     let holders = found.held_by();
     let (applies, rule) = match request.lock_type {

@@ -1,4 +1,6 @@
-//! `lockkeeper doctor`.
+//! `lockkeeper doctor`: runs the library's diagnosis of a deployment, and prints it.
+//!
+//! The most severe finding determines the exit code.
 
 use std::io;
 

@@ -1,4 +1,7 @@
-//! `lockkeeper elect`.
+//! `lockkeeper elect`: campaigns in an election, and runs a command during each term as the leader.
+//!
+//! Each term works like one `lockkeeper run`. A holder thread (`holder.rs`) wins the leadership and keeps it, while the
+//! supervisor runs the command on the main thread.
 
 use std::time::Duration;
 
@@ -19,7 +22,9 @@ const PAUSE_BETWEEN_TERMS: Duration = Duration::from_secs(1);
 
 /// What to do after a term.
 enum AfterTerm {
+    /// Campaign for another term.
     Term,
+    /// Exit with this code.
     End(Exit),
 }
 
@@ -69,9 +74,9 @@ impl Campaign<'_> {
                 was_lost = matches!(held.hold.status(), HoldStatus::Lost { .. });
                 next
             }
-            Ok(Waited::Done(Err(refused))) => {
-                print_error(&refused.message);
-                AfterTerm::End(refused.exit)
+            Ok(Waited::Done(Err(failure))) => {
+                print_error(&failure.message);
+                AfterTerm::End(failure.exit)
             }
             Ok(Waited::Interrupted(signal)) => AfterTerm::End(Exit::Signalled(signal)),
             Ok(Waited::Gone) => AfterTerm::End(failed("the campaigning thread exited unexpectedly")),
@@ -88,6 +93,7 @@ impl Campaign<'_> {
         next
     }
 
+    /// Runs the command for one term, and decides whether to campaign again.
     fn lead(&self, supervisor: &mut Supervisor, held: &Held) -> AfterTerm {
         let variables = held.environment.variables();
         let ended = match supervisor.run(&self.arguments.work.words(), &variables, &held.hold, Daemons::Stopped) {

@@ -1,4 +1,8 @@
-//! The thread that acquires, holds and releases the lock while the main thread supervises the command.
+//! The thread that acquires, holds and releases the lock for `run` and `elect`.
+//!
+//! The main thread supervises the command with blocking system calls, so the library's async calls run on this *holder
+//! thread*. `Holder::start` starts the thread, which sends back the acquired lock or the error. If the lock is lost,
+//! the thread wakes the supervisor. When the command has ended, `Holder::finish` makes the thread release the lock.
 
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
@@ -19,7 +23,7 @@ use crate::exit::Exit;
 use crate::runtime::block_on_and_shut_down;
 use crate::supervisor::{Hold, HoldEnvironment, HoldStatus, Moment, Promise, Supervisor, Waker};
 
-/// How long the program waits for the release before it exits.
+/// How long the CLI waits for the release before it exits.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A lock that was acquired, as the main thread sees it.
@@ -28,7 +32,7 @@ pub(super) struct Held {
     pub(super) hold: SupervisedHold,
 }
 
-/// The hold that the supervisor monitors.
+/// Adapts the library's handle of a hold to the supervisor's trait `Hold`.
 #[derive(Debug)]
 pub(super) struct SupervisedHold(HoldHandle<()>);
 
@@ -46,7 +50,8 @@ impl Hold for SupervisedHold {
     fn status(&self) -> HoldStatus {
         let now = Moment::now();
         let is_lost = matches!(self.0.state(), HoldState::Lost(_));
-        // The time of a loss is unknown. After the deadline, the key lives for the margin at most.
+        // After the deadline, the key lives on the server for the margin at most, so SIGKILL must come within that
+        // margin. The time at which a lost lock was lost is unknown, so the same calculation serves for both states.
         let stop_at = now.after(self.0.remaining());
         let kill_at = stop_at.after(self.0.margin().mul_f64(0.8));
         if is_lost {
@@ -61,7 +66,7 @@ impl Hold for SupervisedHold {
 enum Finish {
     /// Releases the lock, or cancels the wait for it.
     Release,
-    /// Records the success of a job, releases its lock, and then drops the promise.
+    /// Records the success of a job, and releases its lock. The promise is then dropped, which wakes the main thread.
     Record(Promise<()>),
 }
 
@@ -95,7 +100,9 @@ impl Holder {
         })
     }
 
-    /// Records the success of a job. That is retried while the lock lasts, so a stop signal ends the wait for it.
+    /// Records the success of a job, and waits until that is done or a stop signal arrives.
+    ///
+    /// The library retries the write for as long as the lock lasts, so the user must be able to interrupt this wait.
     ///
     /// [`finish`](Self::finish) returns the result.
     pub(super) fn record_success(&mut self, supervisor: &Supervisor) {
@@ -104,7 +111,7 @@ impl Holder {
         drop(supervisor.wait_for(&recorded));
     }
 
-    /// Only the first call has an effect.
+    /// Tells the holder thread how to finish. Only the first call has an effect.
     fn send(&mut self, how: Finish) {
         if let Some(finish) = self.finish.take() {
             // The receiver may be gone if the lock was never acquired.
@@ -129,8 +136,8 @@ impl Holder {
 
 /// Acquires the lock, holds it until `finished` fires, and releases it.
 ///
-/// Before it returns, it waits for the background clean-up: of a queue entry, of a grant that arrived too late, or of
-/// the remaining locks after one of several was lost.
+/// Before it returns, this function waits for the keeper's background clean-up. That clean-up may have to remove a
+/// queue entry, release a grant that arrived too late, or release the other locks after one of several was lost.
 async fn hold(
     server: Server,
     mut request: LockRequest,
@@ -157,7 +164,7 @@ async fn hold(
         _ = &mut finished => None,
     };
     let beyond_the_wait = match &acquired {
-        Some(Err(refused)) if refused.exit == Exit::Unreachable => SEND_TIMEOUT,
+        Some(Err(failure)) if failure.exit == Exit::Unreachable => SEND_TIMEOUT,
         _ => CLEANUP_TIMEOUT,
     };
     match acquired {
@@ -182,14 +189,16 @@ async fn hold(
         }
         Some(Err(skipped)) if skipped.exit == Exit::Success => {
             drop(promise.fulfil(Err(skipped)));
-            // The job may have held the lock to read the mark, and the other replicas wait for that release.
+            // A skipped job may have acquired the lock to read the mark. The other replicas are waiting for its
+            // release.
             keeper.close_within(RELEASE_TIMEOUT).await;
             return None;
         }
-        Some(Err(refused)) => drop(promise.fulfil(Err(refused))),
+        Some(Err(failure)) => drop(promise.fulfil(Err(failure))),
         None => {}
     }
-    // `--wait` limits the clean-up too. After an interrupt, the clean-up waits for one reply at most.
+    // The clean-up may overrun `--wait` only briefly. In any case, such as after an interrupt, it gets no more than the
+    // timeout for one reply.
     let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + beyond_the_wait);
     let closed = keeper
         .close_within(left.unwrap_or(REPLY_TIMEOUT).min(REPLY_TIMEOUT))
@@ -227,14 +236,14 @@ async fn hold_until_finished(
         finish = &mut finished => finish,
     };
     if let Ok(Finish::Record(_until_recorded)) = finish {
-        // The library limits this by the lease.
+        // This needs no timeout, because the library gives up when the lease ends.
         return ((acquired.release)(true).await, Instant::now() + RELEASE_TIMEOUT);
     }
     // An expired lock needs no release, so do not wait much longer than the remaining lease.
     // If one of several locks is lost, the others may still have a whole lease.
     let left = lease_of_several.unwrap_or_else(|| acquired.handle.remaining());
     let until = Instant::now() + left.clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
-    // A resignation waits until no view of its term is left.
+    // Resigning waits until all handles of the term are dropped, so drop this one first.
     drop(acquired.handle);
     let released = tokio::time::timeout_at(until, (acquired.release)(false)).await;
     let released = released.unwrap_or_else(|_| Err(Error::outcome_unknown("timed out waiting for the reply")));

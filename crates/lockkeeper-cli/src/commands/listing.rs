@@ -1,4 +1,4 @@
-//! `lockkeeper ls`.
+//! `lockkeeper ls`: scans once for the locks that match a pattern, and prints them.
 
 use std::io;
 

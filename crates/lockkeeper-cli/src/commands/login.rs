@@ -1,6 +1,9 @@
-//! Tells a password that is being changed from a permission that is missing.
+//! Decides whether `run` or `elect` keeps waiting after the server has replied with a permission error.
 //!
-//! The server refuses a request in both cases. But only in the first does it also refuse a new connection.
+//! Such an error has two possible causes. If the password is being changed, the error is transient, and the wait should
+//! go on. If the user lacks a permission, retries would never succeed.
+//!
+//! To distinguish the two, the CLI opens a new connection. The server refuses that login only in the first case.
 
 use std::time::Duration;
 
@@ -11,19 +14,19 @@ use super::server::{close, connect};
 use super::timeouts::{RETRY_PAUSE, Retries};
 use crate::arguments::Server;
 
-/// A refusal is final if the login works now, and has also worked within this time before.
+/// A permission error is final if a new login works, and the previous test login also worked within this time.
 const RECENT_LOGIN: Duration = Duration::from_secs(30);
 
-/// The refusals during one wait.
+/// Tracks the permission errors during one wait for a lock.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     retries: Retries,
-    /// When the login was last tried, if it worked.
+    /// When the last test login succeeded. `None` if it failed, or if none was tried.
     last_login: Option<Instant>,
 }
 
 impl Refusals {
-    /// Returns `true` after a pause if the error may come from a refused login, and otherwise `false`.
+    /// Decides whether to retry after `error`. If the cause may be a changing password, pauses and returns `true`.
     pub(super) async fn pause_for_retry(&mut self, server: &Server, error: &Error) -> bool {
         let is_denied = match error {
             Error::Refused { refusal, .. } => *refusal == Refusal::Permission,

@@ -1,4 +1,11 @@
-//! One file per command.
+//! The implementation of the subcommands. [`dispatch`] calls the right one for a parsed command line.
+//!
+//! Each subcommand has its own file, and `server.rs` connects for all of them. `run` and `elect` also share these:
+//!
+//! - `request.rs` describes the locks to acquire.
+//! - `holder.rs` is the thread that holds them, and `acquisition.rs` makes its library calls.
+//! - `contention.rs` explains why a lock is busy.
+//! - `timeouts.rs` and `login.rs` retry after errors.
 
 #[cfg(target_os = "linux")]
 mod acquisition;

@@ -1,4 +1,4 @@
-//! The locks that `run` or `elect` wants.
+//! Describes the locks that `run` or `elect` wants, independently of either command's options.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ pub(super) struct LockRequest {
     pub(super) names: Vec<String>,
     pub(super) lock_type: LockType,
     pub(super) lease: Lease,
+    /// The wait timeout, from `--wait`. Zero means a single attempt.
     pub(super) wait: Option<Duration>,
     pub(super) max_hold: Option<Duration>,
     pub(super) verbosity: Verbosity,
@@ -28,7 +29,7 @@ pub(super) enum LockType {
     Fair,
     Read,
     Write,
-    /// One permit. The number is the declared total of the semaphore.
+    /// One permit of a semaphore. The number is the semaphore's total, if `--permits` sets it.
     Permit(Option<u32>),
     Job {
         layout: lockkeeper::Layout,
@@ -43,7 +44,9 @@ pub(super) enum LockType {
 }
 
 impl LockRequest {
-    /// The names that are inspected for a message. If any name will do, all are busy, and the first stands for them.
+    /// The names to inspect for a message about the wait.
+    ///
+    /// With `--any`, a wait means that all names are busy, so the first one serves as an example.
     pub(super) fn reported_names(&self) -> &[String] {
         match self.lock_type {
             LockType::AnyMutex(_) => &self.names[..1],
@@ -51,7 +54,7 @@ impl LockRequest {
         }
     }
 
-    /// What a message calls the lock, if `name` is found busy.
+    /// The words with which a message refers to the lock, when `name` was found busy.
     pub(super) fn describe(&self, name: &str) -> String {
         match (&self.lock_type, self.names.len()) {
             (LockType::AnyMutex(_), count @ 2..) => format!("any of {count} locks, such as \"{}\"", self.names[0]),

@@ -1,4 +1,7 @@
-//! `lockkeeper run`.
+//! `lockkeeper run`: runs a command while holding a lock.
+//!
+//! A holder thread (`holder.rs`) acquires and releases the lock, and the supervisor runs the command on the main
+//! thread. This file connects the two, and chooses the exit code.
 
 use super::holder::{Held, Holder};
 use super::request::{LockRequest, LockType};
@@ -14,7 +17,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(server) => server.for_program(arguments.work.program()),
         Err(exit) => return exit,
     };
-    // Block signals first, so that none can end the program between the grant and the release.
+    // Block signals first, so that none can end the CLI between the grant and the release.
     let mut supervisor = match Supervisor::prepare() {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
@@ -39,12 +42,12 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
             print_verbose(arguments.work.verbosity, &skipped.message);
             (Exit::Success, false)
         }
-        Ok(Waited::Done(Err(refused))) => {
-            if !(refused.is_busy && arguments.work.verbosity.quiet) {
-                print_error(&refused.message);
+        Ok(Waited::Done(Err(failure))) => {
+            if !(failure.is_busy && arguments.work.verbosity.quiet) {
+                print_error(&failure.message);
             }
-            let chosen = arguments.busy_code.filter(|_| refused.is_busy);
-            (chosen.map_or(refused.exit, Exit::Busy), false)
+            let chosen = arguments.busy_code.filter(|_| failure.is_busy);
+            (chosen.map_or(failure.exit, Exit::Busy), false)
         }
         Ok(Waited::Interrupted(signal)) => (Exit::Signalled(signal), false),
         Ok(Waited::Gone) => (failed("the thread that acquires the lock exited unexpectedly"), false),

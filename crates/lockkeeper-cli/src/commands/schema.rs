@@ -1,4 +1,4 @@
-//! `lockkeeper schema`.
+//! `lockkeeper schema`: prints the SQL that creates Lockkeeper's schema on PostgreSQL.
 
 use super::server::exit_for;
 use super::{print_document, print_error};

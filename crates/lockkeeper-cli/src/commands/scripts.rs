@@ -1,4 +1,4 @@
-//! `lockkeeper scripts`.
+//! `lockkeeper scripts`: lists the library's Lua scripts, or loads them into the Redis servers.
 
 use std::io::{self, Write};
 

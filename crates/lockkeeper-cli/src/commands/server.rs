@@ -42,7 +42,7 @@ pub(super) async fn with_keeper<T>(
     outcome
 }
 
-/// Closes a keeper that holds no lock, so that its session, if the store has one, does not outlive the program.
+/// Closes a keeper that holds no lock. On a store with sessions, its session would otherwise outlive the CLI.
 pub(super) async fn close(keeper: &Keeper) {
     keeper.close_within(REPLY_TIMEOUT).await;
 }
@@ -58,7 +58,9 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
     settings(server).record_process(false).connect_lazy(server.url.reveal())
 }
 
-/// Connects, and makes calls give up on an unreachable server after `wait`. Zero allows the time for one reply.
+/// Connects a keeper whose calls give up on an unreachable server after `wait`.
+///
+/// If `wait` is zero, they give up after the timeout for one reply.
 pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Result<Keeper, Error> {
     let settings = match wait {
         Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),
@@ -68,7 +70,7 @@ pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Resu
     settings.connect(server.url.reveal()).await
 }
 
-/// Like [`connect_for`] without a wait, but leaves the connecting and its retries to the first call.
+/// Creates a keeper without connecting. Its first call connects, and retries if the server is down.
 pub(super) fn connect_lazily(server: &Server) -> Result<Keeper, Error> {
     settings(server).connect_lazy(server.url.reveal())
 }

@@ -1,4 +1,4 @@
-//! `lockkeeper show`.
+//! `lockkeeper show`: inspects one lock, and prints its holders and waiters.
 
 use std::io;
 

@@ -1,4 +1,6 @@
-//! Timeouts and retries for a server that is down or does not reply.
+//! The timeouts and retries of `run` and `elect` for a server that is down or does not reply.
+//!
+//! `--wait` covers connecting and acquiring together, so the time that connecting takes is deducted from it.
 
 use std::time::Duration;
 
@@ -16,7 +18,9 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the clean-up may take beyond `--wait`, on a server that replied at the end of the wait.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The time to send the clean-up to a server that does not reply. The server runs it if it continues.
+/// How long the clean-up may take beyond `--wait`, on a server that does not reply.
+///
+/// This is only enough to send the requests. A frozen server runs them when it resumes.
 pub(super) const SEND_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Paces retries. It remembers the last error, so that a repeated error is printed once.
@@ -24,7 +28,7 @@ pub(super) const SEND_TIMEOUT: Duration = Duration::from_millis(10);
 pub(super) struct Retries(Option<String>);
 
 impl Retries {
-    /// Prints the error unless it is a repeat.
+    /// Prints the error, unless it is the same as the previous one.
     pub(super) fn report(&mut self, error: &Error) {
         let message = error.to_string();
         if self.0.as_ref() != Some(&message) {
@@ -60,7 +64,8 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
-    // These leave the retries to the acquisition. A job must fix its period at once, and a former leader has connected.
+    // In two cases the acquisition connects and retries by itself. A job's period depends on when its call starts, so
+    // the call must not wait for a connection. A former leader has already connected successfully.
     if let LockType::Job { .. } | LockType::Leadership { has_led: true, .. } = request.lock_type {
         return connect_lazily(server);
     }
@@ -70,7 +75,7 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
     connected.map_err(|error| error.unwrap_or_else(|| no_reply_to_connecting(server)))
 }
 
-/// Repeats `connect` until the request's deadline. Fails with the last error, or with `None` if no attempt has ended.
+/// Retries `connect` until the request's deadline. Fails with the last error, or with `None` if no attempt has ended.
 async fn with_retries<T, F>(request: &LockRequest, mut connect: impl FnMut() -> F) -> Result<T, Option<Error>>
 where
     F: Future<Output = Result<T, Error>>,
@@ -95,7 +100,8 @@ where
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         retries.wait_after(&error, left).await;
         last = Some(error);
-        // A timeout polls its future first, so it would let an attempt start at the deadline.
+        // Tokio's timeout polls its future before it checks the time. Without this check, one more attempt would start
+        // at the deadline.
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(last);
         }
@@ -127,7 +133,7 @@ mod tests {
         }
     }
 
-    /// Connects to a server that refuses until `outage` has passed.
+    /// Connects to a server that is unreachable until `outage` has passed.
     ///
     /// Returns whether that succeeded, the number of attempts, and the elapsed milliseconds.
     async fn connect_after(outage: Duration, request: &LockRequest) -> (bool, u32, u128) {
@@ -159,9 +165,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_given_wait_replaces_the_ten_seconds() {
-        let (never, patient) = (mutex(Some(Duration::ZERO)), mutex(Some(20 * SECOND)));
+        let (never, long) = (mutex(Some(Duration::ZERO)), mutex(Some(20 * SECOND)));
         assert_eq!(connect_after(SECOND, &never).await, (false, 1, 0));
-        assert_eq!(connect_after(19 * SECOND, &patient).await, (true, 20, 19_000));
-        assert_eq!(connect_after(20 * SECOND, &patient).await, (false, 20, 20_000));
+        assert_eq!(connect_after(19 * SECOND, &long).await, (true, 20, 19_000));
+        assert_eq!(connect_after(20 * SECOND, &long).await, (false, 20, 20_000));
     }
 }

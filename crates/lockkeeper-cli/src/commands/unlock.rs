@@ -1,4 +1,4 @@
-//! `lockkeeper unlock --force`.
+//! `lockkeeper unlock --force`: releases a lock regardless of its holder, and prints who held it.
 
 use std::io;
 
@@ -49,12 +49,15 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
     }
 }
 
-/// Ends the hold that an inspection has found, or else clears the mark. Returns whether there was one.
+/// Force-unlocks the inspected lock. If it has no holder, this clears a job's mark instead.
+///
+/// Returns whether anything was removed.
 async fn end_hold(keeper: &Keeper, found: &Inspection) -> Result<bool, Error> {
     let [holder] = &*found.holders else {
         return keeper.force_unlock(&found.name).await;
     };
-    // The holder may have recorded a job and left by now. A forced unlock of the name would then clear its mark.
+    // The holder may have finished a job and released the lock since the inspection. Unlocking the name would then
+    // clear that job's mark, and the job would run again. So unlock only the holder that was seen.
     if found.kind == Some(ObjectKind::Mutex) {
         return keeper.force_unlock_holder(&found.name, &holder.owner).await;
     }

@@ -1,4 +1,4 @@
-//! `lockkeeper watch`.
+//! `lockkeeper watch`: polls the locks that match a pattern, and prints them whenever they change.
 
 use std::io::{self, IsTerminal, Write};
 

@@ -1,4 +1,4 @@
-//! Access control: checks the host, the origin and the password, and sets the security headers.
+//! Access control for the console: checks each request's host, origin and password, and sets the security headers.
 
 use super::http::{Hosts, Peer};
 use super::problem::Problem;
@@ -35,7 +35,7 @@ impl Access {
         }
     }
 
-    /// Checks a request. The error is the response that refuses it.
+    /// Checks a request. The error is the response that rejects it.
     pub(super) async fn check(&self, request: &Parts) -> Result<(), Response> {
         self.check_host(&request.headers)
             .and_then(|authority| self.check_origin(request, &authority))
@@ -53,7 +53,7 @@ impl Access {
         })
     }
 
-    /// Refuses cross-site requests, which browsers identify by `Sec-Fetch-Site` and `Origin`.
+    /// Rejects cross-site requests, which browsers identify by `Sec-Fetch-Site` and `Origin`.
     fn check_origin(&self, request: &Parts, authority: &Authority) -> Result<(), Problem> {
         let headers = &request.headers;
         let is_page = request.uri.path() == "/" && request.method == Method::GET;

@@ -20,10 +20,10 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-/// Timeout for producing a response. It does not limit the duration of an event stream.
+/// Timeout for producing a response. An event stream that has started may last longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// The library has the same limit.
+/// The maximum length of a pattern. The library has the same limit.
 const MAX_PATTERN_BYTES: usize = 1_024;
 
 /// The console's router. It has a single handler, because axum generates much code for each handler and layer.
@@ -31,7 +31,9 @@ pub(super) fn router(state: Arc<ConsoleState>) -> Router {
     Router::new().fallback(move |request: Request| handle(Arc::clone(&state), request))
 }
 
-/// Applies the security headers to every request, and the access check and the timeout to all but probes.
+/// Handles one request. Every response gets the security headers.
+///
+/// Health probes are served first, because they are exempt from the access check and the timeout.
 async fn handle(state: Arc<ConsoleState>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if let Some(mut response) = state.health.respond(&head).await {
@@ -46,7 +48,7 @@ async fn handle(state: Arc<ConsoleState>, request: Request) -> Response {
                 .unwrap_or_else(|_| Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "Timed out", detail)))
                 .into_response()
         }
-        Err(refused) => refused,
+        Err(rejection) => rejection,
     };
     access::add_security_headers(response.headers_mut());
     response
@@ -131,7 +133,7 @@ async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     }
 }
 
-/// `GET /api/locks/events`: that page after each change, as server-sent events named `locks`.
+/// `GET /api/locks/events`: sends a page of the locks again after each change, as server-sent events named `locks`.
 fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     let (query, mut latest) = subscribe(state, uri)?;
     latest.mark_changed();
@@ -163,7 +165,7 @@ fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
 async fn unlock(state: Arc<ConsoleState>, mut request: Request) -> Result<Response, Problem> {
     let peer = access::peer(request.extensions())?;
     let headers = request.headers().clone();
-    // Read the body even if the request is refused. Closing a connection with unread data could lose the response.
+    // Read the body even if the request is rejected. Closing a connection with unread data could lose the response.
     DefaultBodyLimit::max(MAX_BODY_BYTES).apply(&mut request);
     let body = Json::<UnlockRequest>::from_request(request, &()).await;
     state.csrf_token.check(&headers)?;

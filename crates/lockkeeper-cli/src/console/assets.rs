@@ -1,4 +1,4 @@
-//! The page and its static files, compiled into the program.
+//! The console's page and its static files, compiled into the executable.
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -26,7 +26,7 @@ pub(super) fn file(path: &str) -> Option<Response> {
         path.strip_prefix("/assets/")?
     };
     let (_, content_type, content) = FILES.into_iter().find(|(known, ..)| *known == name)?;
-    // `no-cache` keeps browsers from running an old script against a new version of the program.
+    // `no-cache` keeps browsers from running an old script against a new version of the console.
     let headers = [
         (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "no-cache"),

@@ -1,4 +1,6 @@
-//! Shares one result among requests, so that their number does not determine the load on the lock server.
+//! A cached value that many HTTP requests share, used for `/health` and `/metrics`.
+//!
+//! Without it, each probe or scrape would cause requests to the lock server, and any client could overload that server.
 
 use crate::runtime::spawn;
 use std::time::Duration;

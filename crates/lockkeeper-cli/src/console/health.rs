@@ -1,6 +1,7 @@
-//! `GET /health` and `GET /health/live`, for probes.
+//! `GET /health` and `GET /health/live`, for health probes such as those of Kubernetes.
 //!
-//! Probes have no password. So a response reveals only whether the lock server replies, and is cached.
+//! These paths need no password. So a response reveals only whether the lock server replies. The result is cached, so
+//! that frequent probes do not load that server.
 
 use super::cache::Cache;
 use axum::http::request::Parts;
@@ -16,10 +17,10 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(750);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The name that a check inspects. Nothing is written.
 const CHECKED_NAME: &str = "lockkeeper";
-/// How Redis, etcd and ZooKeeper deny access to a key, as opposed to a login.
+/// The texts with which Redis, etcd and ZooKeeper deny access to a key, as opposed to refusing a login.
 const KEY_DENIALS: [&str; 3] = ["NOPERM", "permission denied", "not authorized"];
 
-/// Answers probes.
+/// Responds to health probes.
 #[derive(Debug)]
 pub(super) struct Health {
     keeper: Keeper,
@@ -55,9 +56,10 @@ impl Health {
     }
 }
 
+/// Checks whether the lock server replies. Returns the result, and how long it may be cached.
 async fn check(keeper: Keeper) -> (bool, Duration) {
     let is_available = match timeout(CHECK_TIMEOUT, keeper.inspect(CHECKED_NAME)).await {
-        // The console's user may be restricted to other keys.
+        // The console's user may be restricted to other keys. Such a denial still shows that the server works.
         Ok(Err(Error::Refused { detail, .. })) => KEY_DENIALS.iter().any(|text| detail.contains(text)),
         reply => matches!(reply, Ok(Ok(_))),
     };

@@ -1,6 +1,7 @@
 //! `GET /metrics`: totals per pattern, in the text format of Prometheus.
 //!
-//! The patterns come from the command line. Neither a request nor a lock's name can add a series.
+//! Each pattern is one time series. The patterns come only from the command line, so neither a request nor a lock's
+//! name can make the number of series grow.
 
 use super::cache::Cache;
 use crate::arguments::ConsoleArguments;
@@ -40,7 +41,10 @@ impl Totals {
     }
 }
 
-/// Name, description and value. A failed scan has no totals, so an outage does not look like an idle server.
+/// A gauge's name, its description, and the function that computes its value.
+///
+/// A failed scan has no totals. Its gauges are then left out, because zeros would make an outage look like an idle
+/// server.
 type Gauge = (&'static str, &'static str, fn(Option<&Totals>) -> Option<f64>);
 
 const GAUGES: [Gauge; 6] = [
@@ -76,7 +80,7 @@ const GAUGES: [Gauge; 6] = [
     ),
 ];
 
-/// Answers scrapes.
+/// Responds to the scrapes of Prometheus.
 #[derive(Debug)]
 pub(super) struct Metrics {
     keeper: Keeper,

@@ -92,7 +92,7 @@ pub enum ConsoleError {
     System(std::io::Error),
 }
 
-// `#[from]` would also return the cause, which the message shows, as the source.
+// Written by hand, because `#[from]` would also make the I/O error the `source`. The message already includes it.
 impl From<std::io::Error> for ConsoleError {
     fn from(error: std::io::Error) -> Self {
         Self::System(error)
@@ -158,7 +158,7 @@ impl Console {
             return Err(ConsoleError::Short(CONSOLE_TOKEN_VARIABLE));
         }
         drop(keeper.scan(&arguments.pattern)?);
-        // In a build without TLS, the argument check has already refused these options.
+        // In a build without TLS, the argument check has already rejected these options.
         let handshake: Option<Handshake> = match (&arguments.tls_cert, &arguments.tls_key) {
             #[cfg(feature = "tls")]
             (Some(certificate), Some(key)) => Some(tls::handshake(certificate, key)?),

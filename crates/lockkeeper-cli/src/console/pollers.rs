@@ -1,4 +1,6 @@
-//! One polling task per pattern, shared by all pages that show the pattern.
+//! Polls the lock server for the console's open pages.
+//!
+//! Each pattern has one polling task, which all pages with that pattern share. So more viewers cause no more scans.
 
 use super::problem::Problem;
 use crate::arguments::ConsoleArguments;
@@ -29,7 +31,9 @@ pub(super) struct PollResult {
 }
 
 impl PollResult {
-    /// A page adds its names here. Only those are refreshed between two scans, however many locks there are.
+    /// The names that pages currently show. Each page adds the names of its rows.
+    ///
+    /// Between two scans only these names are refreshed, however many locks match the pattern.
     pub(super) fn shown(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -87,7 +91,8 @@ impl Pollers {
     /// Polls for as long as there are subscribers.
     async fn observe(&self, pattern: &str, mut observation: Observation, sender: &watch::Sender<PollResult>) {
         loop {
-            // Pages are sent nothing while nothing changes, and then keep their names.
+            // An empty set means that nothing was sent to the pages, because nothing has changed. They still show the
+            // same names, so keep the previous focus.
             let shown = std::mem::take(&mut *sender.borrow().shown());
             if !shown.is_empty() {
                 observation.focus_on(shown);

@@ -1,4 +1,4 @@
-//! Error responses, as problem details (RFC 9457).
+//! The console's error responses, as JSON in the "problem details" format (RFC 9457).
 
 use crate::output::{sanitized, to_json};
 use axum::http::{StatusCode, header};

@@ -22,7 +22,7 @@ pub(super) struct TableQuery {
     /// A part of a holder's description, such as its host.
     holder: String,
     order: Order,
-    /// Counted from 0. A page beyond the last stands for the last.
+    /// The page's number, counted from 0. A number beyond the last page selects the last page.
     page: usize,
 }
 
@@ -42,8 +42,9 @@ enum Order {
 pub(super) struct TablePage {
     /// The last known locks. `None` means that no poll has succeeded yet, not that there are no locks.
     locks: Option<Vec<LockRow>>,
-    /// The number of this page, and of the rows before it.
+    /// The number of this page, counted from 0.
     page: usize,
+    /// The number of rows on the earlier pages.
     skipped: usize,
     /// The number of locks that pass the filters, on all pages.
     matching: usize,

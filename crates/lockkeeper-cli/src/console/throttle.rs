@@ -1,4 +1,4 @@
-//! Limits how fast clients can guess a secret.
+//! Limits how fast clients can guess the console's password or its force-unlock token.
 
 use super::csrf::constant_time_eq;
 use super::http::network;
@@ -8,7 +8,10 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a wrong guess counts against the limits. Its response is delayed as long, so a retry after it is admitted.
+/// How long a wrong guess counts against the limits.
+///
+/// The response to a wrong guess is delayed by the same time. So when a user has seen that response, the guess no
+/// longer counts.
 const WINDOW: Duration = Duration::from_millis(500);
 /// Maximum number of wrong guesses of one client per window.
 const MAX_FAILURES_PER_CLIENT: usize = 4;
@@ -20,9 +23,12 @@ const MAX_FAILURES: usize = 64;
 pub(super) struct Throttle(Mutex<Vec<(IpAddr, Instant)>>);
 
 impl Throttle {
-    /// Whether the guess is right. A client that disconnects early gains nothing, because the guess is counted first.
+    /// Returns whether the guess is right. The result for a wrong guess is delayed.
     ///
-    /// Beyond the limits, even a right guess gets status 429. Otherwise that status would reveal a wrong one.
+    /// A wrong guess is counted before that delay, so a client gains nothing by disconnecting early.
+    ///
+    /// Once a limit is reached, every guess gets status 429, even a right one. If only wrong guesses got it, an
+    /// attacker could go on guessing at full speed.
     pub(super) async fn verify(&self, client: IpAddr, guess: &str, secret: &str) -> Result<bool, Problem> {
         let Some(is_right) = self.admit(client, Instant::now(), || constant_time_eq(guess, secret)) else {
             let detail = "too many attempts have failed; retry in a moment";
@@ -34,7 +40,7 @@ impl Throttle {
         Ok(is_right)
     }
 
-    /// Runs `compare` if the limits allow another failure.
+    /// Runs `compare` and records a failure. Returns `None` without comparing if a limit is reached.
     fn admit(&self, client: IpAddr, now: Instant, compare: impl FnOnce() -> bool) -> Option<bool> {
         let client = network(client);
         let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);

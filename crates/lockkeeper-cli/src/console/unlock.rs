@@ -1,6 +1,8 @@
 //! Force unlock from the page, with an audit log.
 //!
-//! A request needs the token and a reason. The lock must still have the holders that the operator saw.
+//! A request needs the force-unlock token, which the console prints at startup or takes from its environment. It also
+//! needs a reason. The lock must still have the holders that the operator saw on the page, because it may have passed
+//! to another holder since then.
 
 use super::ConsoleState;
 use super::problem::Problem;
@@ -95,7 +97,7 @@ impl Unlocker {
         }
     }
 
-    /// Force-unlocks the lock or refuses the request, and logs the outcome to standard error.
+    /// Force-unlocks the lock or rejects the request, and logs the outcome to standard error.
     ///
     /// Logging of wrong tokens is rate-limited, so that a client without the token cannot flood the log.
     pub(super) async fn force_unlock(

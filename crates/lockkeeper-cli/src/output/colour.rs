@@ -1,4 +1,4 @@
-//! Colour: on a terminal only, and never with `NO_COLOR`.
+//! Colours the CLI's output, but only on a terminal, and never if `NO_COLOR` is set.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal};

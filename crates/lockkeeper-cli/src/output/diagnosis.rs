@@ -1,4 +1,4 @@
-//! The output of `doctor`.
+//! Prints the results of `lockkeeper doctor`, as text or as JSON.
 
 use super::colour::Paint;
 use super::text::{sanitized, write_json};
@@ -48,12 +48,12 @@ pub struct TrialReport {
     pub detail: String,
 }
 
-/// One server. The order of the fields is the order in JSON.
+/// The diagnosis of one server. The order of the fields is the order in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DiagnosisReport {
-    /// Its address.
+    /// The server's address.
     pub server: String,
-    /// Program and version.
+    /// The server's software and its version.
     pub version: String,
     /// The best guarantee that the server can give, if it is known.
     pub guarantee: Option<GuaranteeReport>,
@@ -87,7 +87,8 @@ pub fn write_diagnoses(out: &mut dyn Write, servers: &[DiagnosisReport], json: b
         }
         write_server(out, server, paint)?;
     }
-    // The rule is one line, so that it can be pasted. It comes from the URL, not from a server.
+    // The rule is printed on one line, so that it can be pasted. It is not sanitized, because it comes from the URL and
+    // not from a server.
     if let Some(rule) = servers.first().and_then(|whole| whole.acl_rule.as_ref()) {
         writeln!(out, "\n{ACL_INTRODUCTION}\n\nACL SETUSER USER on >PASSWORD {rule}")?;
     }

@@ -1,4 +1,6 @@
-//! The output of `ls` and `watch`.
+//! Prints a list of locks for `ls` and `watch`, as a table or as JSON.
+//!
+//! This file also abbreviates owner ids for the table and the console, because a full id is enough to release its lock.
 
 use super::colour::Paint;
 use super::text::{sanitized, sanitized_within, write_json};
@@ -127,7 +129,7 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         } else {
             sanitized(&holder.description)
         };
-        // The default candidate would only repeat the process.
+        // The default candidate name is `HOST:PID`, which the description of the process already shows.
         let default = holder
             .process
             .as_ref()
@@ -211,7 +213,8 @@ fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
     if lock.holders.iter().all(|holder| holder.session.is_none()) {
         return abbreviated;
     }
-    // Other libraries end their keys with a counter. All leases of one etcd member start with the same digits.
+    // On stores with sessions, the start of another library's owner id does not distinguish its holders. Such keys end
+    // with a counter, and all leases of one etcd member start with the same digits. So show the end.
     |owner| match owner.char_indices().nth_back(OWNER_PREFIX_CHARS - 1) {
         Some((cut @ 1.., _)) if !owner.contains(':') => format!("…{}", sanitized(&owner[cut..])),
         _ => abbreviated(owner),

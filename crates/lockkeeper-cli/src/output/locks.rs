@@ -1,4 +1,4 @@
-//! The output of `show` and `unlock`.
+//! Prints one lock for `show` and `unlock`, as text or as JSON.
 
 use super::colour::Paint;
 use super::text::{sanitized, write_json};
@@ -9,7 +9,7 @@ use std::io::{self, Write};
 /// The result of a force unlock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct UnlockReport {
-    /// The lock as it was found; its state is the one after the unlock.
+    /// The lock as it was before the unlock. Only its `state` is the one after the unlock.
     #[serde(flatten)]
     pub lock: LockReport,
     /// Whether anything was released.

@@ -1,7 +1,8 @@
 //! Writes errors and warnings to standard error.
 //!
-//! A write blocks for as long as the reader of the log stalls. That must not keep `run` or `elect` from stopping a
-//! command, releasing a lock or exiting. So they leave the writing to a thread of its own.
+//! A write to standard error blocks if its reader stalls, such as a log collector behind a full pipe. That must not
+//! keep `run` or `elect` from stopping a command, releasing a lock or exiting. So these two commands only queue their
+//! messages, and a separate thread writes them.
 
 use super::text::sanitized;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -18,7 +19,9 @@ const MAX_QUEUED: usize = 1_000;
 /// How often a flush checks that standard error still accepts data.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The most intervals that a flush lasts. A file on a disk that hangs always claims to accept data.
+/// The most intervals that a flush lasts.
+///
+/// Checking standard error is not enough, because `poll` reports a file as writable even if its disk hangs.
 const MAX_FLUSH_INTERVALS: u32 = 40;
 
 struct Queue {

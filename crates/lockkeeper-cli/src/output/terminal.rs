@@ -1,4 +1,4 @@
-//! The terminal on standard output.
+//! Reads the size of the terminal on standard output.
 
 use std::io::{self, IsTerminal};
 

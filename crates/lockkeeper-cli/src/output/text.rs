@@ -1,4 +1,7 @@
 //! Makes untrusted text safe to print: escapes control and invisible characters, and limits the length.
+//!
+//! Any client of the server can choose a lock's name or an owner id. Printed as it is, such text could send escape
+//! sequences to the operator's terminal.
 
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, Serializer};

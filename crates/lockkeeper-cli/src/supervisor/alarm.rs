@@ -1,4 +1,6 @@
-//! A timer on the deadline clock, and a wait on several file descriptors.
+//! Lets the supervisor and the guardian sleep until a deadline passes or an event arrives.
+//!
+//! An `Alarm` is a timer in the form of a file descriptor. So `sleep` can wait for it together with signals and pipes.
 
 use super::moment::Moment;
 use rustix::event::{PollFd, PollFlags, poll};

@@ -1,4 +1,8 @@
-//! The helper process that prepares itself and then executes the command.
+//! The helper process that becomes the user's command. This is the child's side of `launch.rs`.
+//!
+//! The supervisor starts the CLI's own executable in this mode, and passes it two pipes. The helper waits for the
+//! command's environment variables on the first pipe, the *gate*. Then it replaces itself with the command by `exec`.
+//! If that fails, it writes the error number to the second pipe, the *report*.
 
 use super::inherited;
 use crate::exit::Exit;
@@ -10,7 +14,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-/// Prepares this process, waits for the start signal and executes the command. Returns only on failure.
+/// Prepares this process, waits until the gate opens, and executes the command. Returns only on failure.
 pub(super) fn become_command(words: &[OsString]) -> ExitCode {
     match prepare(words) {
         Ok(Prepared {
@@ -43,6 +47,7 @@ fn prepare(words: &[OsString]) -> io::Result<Prepared<'_>> {
     // The kernel kills this one process if the parent dies. The guardian covers its descendants.
     set_parent_process_death_signal(Some(RawSignal::KILL))?;
     let parent = number(parent)?;
+    // The parent may have died before the call above, and then the kernel sends no signal.
     if getppid().is_none_or(|now| now.as_raw_nonzero().get() != parent) {
         return Err(io::Error::other("the parent is gone"));
     }
@@ -56,7 +61,9 @@ fn prepare(words: &[OsString]) -> io::Result<Prepared<'_>> {
     })
 }
 
-/// Waits at the gate. Fails if it closes before the empty name that ends the variables.
+/// Reads the command's variables from the gate, and so blocks until the supervisor sends them.
+///
+/// An empty name ends the list. If the pipe closes before that, this fails, and the command does not run.
 fn read_variables(gate: impl Read) -> io::Result<Vec<(OsString, OsString)>> {
     let (mut words, mut variables) = (BufReader::new(gate).split(0), Vec::new());
     let mut next = || words.next().ok_or(ErrorKind::UnexpectedEof)?.map(OsString::from_vec);

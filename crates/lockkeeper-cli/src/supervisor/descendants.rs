@@ -1,7 +1,8 @@
-//! The processes of a command: its main process and all that descend from it, in any group or session.
+//! Finds and signals all processes of a command: its main process and every descendant, in any group or session.
 //!
-//! The supervisor adopts orphans. So each of these processes is its child or descends from one, and all have ended
-//! once it has no such child left.
+//! When a process exits, its children become orphans, which `init` would normally adopt. The supervisor registers as a
+//! *subreaper*, so that it adopts them instead. Each process of the command is therefore a child of the supervisor, or
+//! descends from one. All have ended once the supervisor has no such child left.
 
 use super::process::{Identity, Process, named, trees};
 use nix::errno::Errno;
@@ -27,7 +28,7 @@ pub(super) fn reap(supervised: &[Pid]) {
 /// The children of this process, zombies included. Their ids cannot be reused until they are reaped.
 fn children() -> Vec<Pid> {
     let own = getpid();
-    // This list also has the processes that `hidepid` hides, but the kernel may have been built without it.
+    // This file also lists children that the mount option `hidepid` hides in `/proc`. Some kernels lack the file.
     if let Ok(list) = fs::read_to_string(format!("/proc/{own}/task/{own}/children")) {
         let ids = list.split_ascii_whitespace().filter_map(|id| id.parse().ok());
         return ids.map(Pid::from_raw).collect();
@@ -36,9 +37,10 @@ fn children() -> Vec<Pid> {
     children.map(|child| child.identity.id).collect()
 }
 
-/// The supervisor's descendants from before the command's start.
+/// The processes that descended from the supervisor before the command started, and so are not the command's.
 ///
-/// A start script that ends with `exec lockkeeper` passes its children on, such as the reader of its log.
+/// For example, a start script may launch a reader for its log, and then end with `exec lockkeeper`. That reader is
+/// then the supervisor's child, but the supervisor must neither signal it nor wait for it.
 #[derive(Debug)]
 pub(super) struct Strangers(HashSet<Identity>);
 
@@ -66,22 +68,24 @@ pub(super) struct Descendants<'a> {
 }
 
 impl Descendants<'_> {
-    /// Whether all have exited and were reaped.
+    /// Whether all of the command's processes have exited and were reaped.
     ///
-    /// A search of `/proc` could miss a process that forks and exits meanwhile. That process leaves a zombie here.
+    /// This checks only the supervisor's own children. A search of `/proc` could miss a process that forks and exits
+    /// during the search. Among the children, such a process stays visible as a zombie until it is reaped.
     pub(super) fn have_ended(&self) -> bool {
         self.roots().is_empty()
     }
 
-    /// All visible ones, parents before their children.
+    /// Lists the command's processes that are visible in `/proc`, with parents before their children.
     pub(super) fn list(&self) -> Vec<Process> {
         let processes = Process::all();
-        // Read last, so that it includes the orphans that were adopted during the search.
+        // Read the roots last, so that they include the orphans that were adopted during the search.
         let roots = HashSet::<Pid>::from_iter(self.roots());
         trees(processes, |process| roots.contains(&process.identity.id))
     }
 
-    /// Sends the signal once to each, and returns the visible ones as they were just before.
+    /// Sends the signal once to each of the command's processes. Returns the visible ones, in their state before the
+    /// signal.
     pub(super) fn signal(&self, signal: Signal) -> Vec<Process> {
         let processes = self.list();
         // Unlike a signal to each member, a signal to a group also reaches a child that is just being forked.
@@ -97,7 +101,10 @@ impl Descendants<'_> {
         processes
     }
 
-    /// The process groups of the supervisor's own children. Their ids cannot be reused until those are reaped.
+    /// The process groups of the command's main process and of the adopted orphans.
+    ///
+    /// These groups are safe to signal, because a group's id cannot be reused until the supervisor has reaped its
+    /// member.
     pub(super) fn groups(&self) -> HashSet<Pid> {
         let groups = self.roots().into_iter().filter_map(|root| getpgid(Some(root)).ok());
         // The id is 0 for a group outside of this pid namespace.

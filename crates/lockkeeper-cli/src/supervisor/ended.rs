@@ -1,4 +1,4 @@
-//! How a command ended.
+//! Describes how a supervised command ended, and derives the CLI's exit code from that.
 
 use crate::exit::Exit;
 use std::fmt;
@@ -9,13 +9,13 @@ use std::io::{self, ErrorKind};
 pub struct CommandEnd {
     /// The exit status.
     pub termination: Termination,
-    /// Whether the hold was lost before it ended.
+    /// Whether the lock was lost before the command ended.
     pub lost: bool,
     /// Whether a terminating signal was forwarded to the command, or the command was interrupted from the keyboard.
     pub asked_to_end: bool,
 }
 
-/// How a command ended.
+/// The exit status of the command's main process.
 #[derive(Debug)]
 pub enum Termination {
     /// It returned this code.
@@ -37,7 +37,7 @@ impl fmt::Display for Termination {
 }
 
 impl CommandEnd {
-    /// The program's exit code. A lost lock takes precedence over the command's own status.
+    /// The CLI's exit code. A lost lock takes precedence over the command's own status.
     #[must_use]
     pub fn exit(&self) -> Exit {
         match &self.termination {

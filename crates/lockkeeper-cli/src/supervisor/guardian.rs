@@ -1,7 +1,10 @@
 //! The guardian: a small process that kills the command's processes if the supervisor cannot.
 //!
-//! It acts when the supervisor dies, or stalls until the lock may have expired. Unlike the kernel's parent-death
-//! signal, it also reaches grandchildren.
+//! If the supervisor is killed or frozen, the lock expires, and the command would keep running without it. So the
+//! supervisor sends the guardian a deadline through a pipe, and extends it after each renewal. The guardian kills the
+//! command when that deadline passes, or when the pipe closes because the supervisor has died.
+//!
+//! The kernel's parent-death signal is not enough, because it reaches only the main process and not its children.
 
 use super::alarm::{self, Alarm};
 use super::process::Identity;
@@ -23,37 +26,37 @@ const MAX_STARTS: u32 = 5;
 pub(super) struct Guardian {
     command: Identity,
     process: Child,
-    limits: PipeWriter,
+    deadlines: PipeWriter,
     sent_deadline: Option<Moment>,
     starts_left: u32,
 }
 
 impl Guardian {
     pub(super) fn start(command: Identity) -> io::Result<Self> {
-        let (process, limits) = spawn(command)?;
+        let (process, deadlines) = spawn(command)?;
         Ok(Self {
             command,
             process,
-            limits,
+            deadlines,
             sent_deadline: None,
             starts_left: MAX_STARTS,
         })
     }
 
-    /// The id of the process, or `None` if the last one has died.
+    /// The guardian's process id, or `None` if it has died and no restarts are left.
     pub(super) fn id(&self) -> Option<Pid> {
         (self.starts_left > 0).then(|| Pid::from_raw(self.process.id().cast_signed()))
     }
 
     /// Sets the moment at which the guardian kills the command.
-    pub(super) fn limit(&mut self, kill_at: Moment) {
+    pub(super) fn set_deadline(&mut self, kill_at: Moment) {
         if self.sent_deadline == Some(kill_at) {
             return;
         }
         let milliseconds = u64::try_from(kill_at.time_since_boot().as_millis()).unwrap_or(u64::MAX);
         // The write fails if the guardian has died (`check` replaces it), or has stalled and its pipe is full. The next
         // call retries.
-        let written = self.limits.write_all(&milliseconds.to_ne_bytes());
+        let written = self.deadlines.write_all(&milliseconds.to_ne_bytes());
         self.sent_deadline = written.is_ok().then_some(kill_at);
     }
 
@@ -64,7 +67,7 @@ impl Guardian {
         }
         self.starts_left -= 1;
         if self.starts_left > 0 {
-            (self.process, self.limits) = spawn(self.command)?;
+            (self.process, self.deadlines) = spawn(self.command)?;
             self.sent_deadline = None;
         }
         Ok(self.starts_left > 0)
@@ -72,15 +75,16 @@ impl Guardian {
 
     /// Ends the guardian, which then kills nothing.
     pub(super) fn dismiss(mut self) -> io::Result<()> {
-        // Use SIGKILL: the guardian may be stopped, and it would take a closed pipe for the supervisor's death.
+        // Use SIGKILL rather than closing the pipe. The guardian may be suspended, and it would take a closed pipe to
+        // mean that the supervisor has died.
         self.process.kill()?;
         self.process.wait().map(drop)
     }
 }
 
 fn spawn(command: Identity) -> io::Result<(Child, PipeWriter)> {
-    let (messages, limits) = io::pipe()?;
-    fcntl_setfl(&limits, OFlags::NONBLOCK)?;
+    let (messages, deadlines) = io::pipe()?;
+    fcntl_setfl(&deadlines, OFlags::NONBLOCK)?;
     let process = helper::command(helper::GUARDIAN)
         .args([command.id.to_string(), command.started.to_string()])
         .current_dir("/")
@@ -88,12 +92,12 @@ fn spawn(command: Identity) -> io::Result<(Child, PipeWriter)> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    Ok((process, limits))
+    Ok((process, deadlines))
 }
 
 /// The guardian's entry point.
 pub(super) fn main(words: &[OsString]) -> ExitCode {
-    // The command's group is in the supervisor's session, which this process has not left yet.
+    // Read the session before `setsid` below. Until then it is the supervisor's, which contains the command's group.
     let (Some(command), Ok(session)) = (parse_identity(words), getsid(None)) else {
         return Exit::Failure.into();
     };
@@ -121,30 +125,31 @@ fn parse_identity(words: &[OsString]) -> Option<Identity> {
     })
 }
 
+/// Reads deadlines from standard input, and calls `kill` when the latest one passes. Returns when the pipe closes.
 fn watch(kill: impl Fn()) -> io::Result<()> {
     let alarm = Alarm::new()?;
     fcntl_setfl(io::stdin(), OFlags::NONBLOCK)?;
     let mut messages = io::stdin().lock();
-    let mut limit = None;
+    let mut deadline = None;
     loop {
         alarm::sleep(&[&messages, &alarm])?;
         // Read the pipe first. If the guardian itself stalled, the deadline may have been extended meanwhile.
         while let Some(message) = read_message(&mut messages)? {
             match message {
                 GuardianMessage::End => return Ok(()),
-                GuardianMessage::Limit(moment) => limit = Some(moment),
+                GuardianMessage::Deadline(moment) => deadline = Some(moment),
             }
         }
-        if limit.is_some_and(|moment| Moment::now() >= moment) {
+        if deadline.is_some_and(|moment| Moment::now() >= moment) {
             kill();
-            limit = None;
+            deadline = None;
         }
-        alarm.set(limit)?;
+        alarm.set(deadline)?;
     }
 }
 
 enum GuardianMessage {
-    Limit(Moment),
+    Deadline(Moment),
     End,
 }
 
@@ -152,7 +157,7 @@ enum GuardianMessage {
 fn read_message(messages: &mut impl Read) -> io::Result<Option<GuardianMessage>> {
     let mut number = [0; 8];
     match messages.read_exact(&mut number) {
-        Ok(()) => Ok(Some(GuardianMessage::Limit(Moment::since_boot(Duration::from_millis(
+        Ok(()) => Ok(Some(GuardianMessage::Deadline(Moment::since_boot(Duration::from_millis(
             u64::from_ne_bytes(number),
         ))))),
         Err(problem) if problem.kind() == ErrorKind::UnexpectedEof => Ok(Some(GuardianMessage::End)),

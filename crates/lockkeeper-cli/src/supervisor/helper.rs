@@ -1,4 +1,7 @@
-//! Re-executes this program as a helper process.
+//! Starts the CLI's own executable as one of the supervisor's two helper processes.
+//!
+//! The first argument selects the helper: the child that becomes the command (`child.rs`), or the guardian
+//! (`guardian.rs`).
 
 use crate::arguments::inheritable;
 use crate::executable::current_program;
@@ -7,7 +10,7 @@ use std::process::Command;
 pub(super) const CHILD: &str = "__child";
 pub(super) const GUARDIAN: &str = "__guardian";
 
-/// A command that runs this program as the helper `name`, without the server's password in its environment.
+/// A command that runs the CLI as the helper `name`, without the server's password in its environment.
 pub(super) fn command(name: &str) -> Command {
     let mut command = current_program();
     command.arg(name);

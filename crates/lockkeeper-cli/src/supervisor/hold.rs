@@ -1,4 +1,6 @@
-//! The supervisor's view of a held lock.
+//! The supervisor's view of a held lock: whether it is still held, and by when the command must have stopped.
+//!
+//! The supervisor does not call the library. It reads the lock's state through the trait [`Hold`].
 
 use super::moment::Moment;
 use std::time::Duration;
@@ -25,8 +27,10 @@ pub enum HoldStatus {
 /// The supervisor queries it at the start, after each [`Waker::wake`](super::Waker::wake), before it resumes a stopped
 /// command, and periodically. So a renewal needs no notification, but a loss must wake the supervisor.
 pub trait Hold {
-    /// The current status. Must not block. Must check the clock, because no other state is updated while the program is
-    /// stopped.
+    /// Returns the current status, without blocking.
+    ///
+    /// An implementation must check the clock. While the CLI is suspended, no background task can mark the lock as
+    /// lost.
     fn status(&self) -> HoldStatus;
 }
 

@@ -1,4 +1,6 @@
-//! Starts the command's process, but delays the `exec` until supervision is in place.
+//! Starts the command's process, but delays its `exec` until the lock is held and supervision is in place.
+//!
+//! This is the supervisor's side. `child.rs` is the code that runs in the new process.
 
 use super::process::{Identity, Process};
 use super::{helper, inherited, remains, signals::Signals};
@@ -11,12 +13,14 @@ use std::os::unix::process::CommandExt;
 
 /// A process that leads its own group and waits to execute the command.
 ///
-/// It reads the command's variables from a pipe, the *gate*. If that closes before their end, the process exits.
+/// The process waits for the command's environment variables on a pipe, the *gate*. Sending them opens the gate. If the
+/// pipe closes before all of them have arrived, the process exits without running the command.
 #[derive(Debug)]
 pub(super) struct Launch {
     group: Pid,
     identity: Identity,
     gate: Option<PipeWriter>,
+    /// The pipe on which the process sends the error number if its `exec` fails.
     report: PipeReader,
 }
 
@@ -66,7 +70,9 @@ impl Launch {
         Ok(waitid(WaitId::Pid(self.group), options)?.is_none())
     }
 
-    /// Lets the process execute the command. It gets each name and value with a NUL after it, and then an empty name.
+    /// Lets the process execute the command, by sending it the environment variables.
+    ///
+    /// Each name and each value ends with a NUL byte, and an empty name ends the list.
     pub(super) fn open_gate(&mut self, environment: &[(OsString, OsString)]) -> io::Result<()> {
         let (name, value) = remains::marker(self.identity);
         let marker = (name.into(), value.into());

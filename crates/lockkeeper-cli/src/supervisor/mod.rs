@@ -1,4 +1,4 @@
-//! Runs a command while a lock is held, and stops it when the lock is lost.
+//! Runs a command while a lock is held, and stops the command when the lock is lost. `run` and `elect` use this.
 //!
 //! The command behaves as if it had been started directly. It has its own process group, can use the terminal, and
 //! receives the signals that are sent to the supervisor. The supervisor also adopts and reaps its orphans.
@@ -20,8 +20,8 @@
 //! 3. [`Supervisor::run`].
 //! 4. [`Supervisor::pause_until`], if another run follows.
 //!
-//! Running code between fork and exec would need `unsafe`. Instead, the child is this program in a [`helper()`] mode,
-//! which does the preparation and then executes the command.
+//! The child needs some preparation between fork and exec, and running code there would need `unsafe`. Instead, the
+//! child is the CLI's own executable in a [`helper()`] mode, which prepares itself and then executes the command.
 
 mod alarm;
 mod child;
@@ -105,9 +105,9 @@ impl Drop for Supervisor {
 impl Supervisor {
     /// Blocks the signals that will be forwarded, and starts collecting them.
     ///
-    /// Call this before any other thread starts and before the lock is requested. Then no signal can end the program
-    /// while it holds the lock. From now on messages are printed in the background, so call [`flush_messages`] before
-    /// the exit.
+    /// Call this before any other thread starts and before the lock is requested. Then none of these signals can end
+    /// the CLI while it holds the lock. After this call, messages are printed in the background, so call
+    /// [`flush_messages`] before the exit.
     ///
     /// # Errors
     ///
@@ -146,7 +146,7 @@ impl Supervisor {
 
     /// Waits for a value from another thread, such as the acquired lock.
     ///
-    /// A terminating signal interrupts the wait. Ctrl-Z suspends the program as usual.
+    /// A terminating signal interrupts the wait. Ctrl-Z suspends the CLI as usual.
     ///
     /// # Errors
     ///
@@ -220,7 +220,7 @@ impl Supervisor {
         Ok(ended)
     }
 
-    /// Returns a pending signal that terminates the program. Handles a pending Ctrl-Z by suspending.
+    /// Returns a pending signal that should terminate the CLI while no command runs. Handles Ctrl-Z by suspending.
     fn terminating_signal(&self) -> io::Result<Option<i32>> {
         while let Some(signal) = self.signals.next()? {
             match signal {

@@ -1,4 +1,7 @@
-//! The deadline clock.
+//! Points in time for the supervisor's deadlines.
+//!
+//! A lock expires on the server even while this machine is suspended, so these deadlines need a clock that keeps
+//! counting then.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::time::Duration;

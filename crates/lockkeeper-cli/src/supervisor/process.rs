@@ -1,4 +1,7 @@
-//! Processes as `/proc` lists them, and signals that cannot reach a stranger through a reused id.
+//! Reads processes from `/proc`, and signals them safely.
+//!
+//! The kernel reuses the id of a process that has exited, so a signal to a remembered id could hit an unrelated
+//! process. This module therefore identifies a process by its id together with its start time.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -7,7 +10,7 @@ use rustix::process::{PidfdFlags, Signal as RawSignal, pidfd_open, pidfd_send_si
 use std::collections::HashMap;
 use std::{fmt, fs};
 
-/// Identifies a process for good. The kernel reuses an id, but not within the same clock tick.
+/// Identifies a process uniquely. The kernel reuses an id, but not within the same clock tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Identity {
     pub(super) id: Pid,
@@ -63,7 +66,7 @@ impl Process {
         matches!(self.state, 'Z' | 'X')
     }
 
-    /// Whether the process runs as another user, whom this one may not signal.
+    /// Whether the process runs as another user, so that the CLI has no permission to signal it.
     pub(super) fn is_unsignallable(&self) -> bool {
         !self.is_zombie() && kill(self.identity.id, None) == Err(nix::Error::EPERM)
     }
@@ -85,7 +88,8 @@ impl Process {
         ) else {
             return;
         };
-        // A pidfd stays with the process that had the id when it was opened. So check the identity afterwards.
+        // A pidfd always refers to the process that had the id when it was opened. So if the identity still matches
+        // after opening, the signal cannot reach another process.
         let descriptor = pidfd_open(raw_id, PidfdFlags::empty());
         if Self::read(id).is_none_or(|now| now.identity != self.identity) {
             return;
@@ -115,7 +119,7 @@ pub(super) fn trees(processes: Vec<Process>, is_root: impl Fn(&Process) -> bool)
     let mut next = 0;
     while let Some(parent) = found.get(next).map(|process| process.identity) {
         let children = children_of.remove(&parent.id).unwrap_or_default().into_iter();
-        // An older process was the child of an earlier owner of that id.
+        // A process that is older than its supposed parent is the child of an earlier process with the same id.
         found.extend(children.filter(|child| child.identity.started >= parent.started));
         next += 1;
     }

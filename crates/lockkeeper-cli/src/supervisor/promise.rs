@@ -1,4 +1,7 @@
 //! A one-shot channel from another thread to the supervisor.
+//!
+//! The holder thread sends the acquired lock through it. The supervisor sleeps in `poll`, where an ordinary channel
+//! could not wake it, so the sender also triggers the supervisor's [`Waker`].
 
 use super::waker::Waker;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -6,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 /// The sending end. Dropping it without [`fulfil`](Self::fulfil) ends the wait with [`Waited::Gone`].
 #[derive(Debug)]
 pub struct Promise<T> {
-    // Taken on drop, so that the wake comes after the channel was closed.
+    // Set to `None` on drop, so that the channel is already closed when the supervisor wakes.
     sender: Option<Sender<T>>,
     waker: Waker,
 }
@@ -45,7 +48,7 @@ impl<T> Promise<T> {
     /// Returns the value if the receiver was dropped, so that the caller can release a lock.
     pub fn fulfil(self, value: T) -> Result<(), T> {
         match &self.sender {
-            Some(sender) => sender.send(value).map_err(|refused| refused.0),
+            Some(sender) => sender.send(value).map_err(|unsent| unsent.0),
             None => Err(value),
         }
     }

@@ -1,8 +1,8 @@
-//! Finds and kills a command's processes without the supervisor's help.
+//! How the guardian finds and kills a command's processes without the supervisor's help.
 //!
-//! When the supervisor dies, its children get another parent, so ancestry alone no longer leads to them. A process then
-//! counts as the command's if it is in the command's group, has inherited its marker variable, or descends from a
-//! process that does.
+//! When the supervisor dies, its children get another parent, so they cannot be found as its descendants. Instead, a
+//! process counts as the command's if it is in the command's process group, or has inherited the command's *marker*, an
+//! environment variable. The descendants of such a process count too.
 
 use super::process::{Identity, Process, trees};
 use nix::sys::signal::{Signal, killpg};
@@ -11,7 +11,7 @@ use std::collections::HashSet;
 
 /// The name and value of the variable that marks the descendants of the main process `main`.
 ///
-/// The name differs between runs, so that a nested run adds its marker to the outer one.
+/// The name differs between runs. So if the command itself calls `lockkeeper run`, its processes carry both markers.
 pub(super) fn marker(main: Identity) -> (String, String) {
     (format!("LOCKKEEPER_RUN_{}", main.id), main.started.to_string())
 }
@@ -22,7 +22,7 @@ pub(super) fn kill_all(main: Identity, session: Pid) {
     let variable = format!("{name}={value}");
     let mut killed = HashSet::new();
     loop {
-        // Search before killing, because a dead parent no longer leads to its children.
+        // Search before killing, because the children of a dead process get another parent and could then be missed.
         let processes = Process::all();
         // Once the command's group is empty, its id can be reused.
         let is_reused = processes.iter().any(|process| {
@@ -40,7 +40,7 @@ pub(super) fn kill_all(main: Identity, session: Pid) {
         for process in found.iter().filter(|process| killed.insert(process.identity)) {
             process.signal(Signal::SIGKILL);
         }
-        // A process may have forked between the search and its signal.
+        // A process may have forked between the search and its signal, so search again until no new process appears.
         if killed.len() == count {
             return;
         }

@@ -1,7 +1,8 @@
-//! Blocks signals at startup and reads them from a `signalfd`.
+//! Receives the supervisor's signals. They are blocked at startup, and then read from a `signalfd` like other events.
 //!
-//! No signal is caught or ignored, so the child only has to restore the mask. A signal that the caller ignored, as
-//! `nohup` does, stays ignored in the supervisor and in the command.
+//! The supervisor does not catch or ignore the signals that it forwards, so the child only has to restore the signal
+//! mask. A signal that the CLI's parent has set to be ignored, as `nohup` does, stays ignored in the supervisor and in
+//! the command.
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -25,7 +26,7 @@ const FORWARDED: [Signal; 9] = [
     Signal::SIGTSTP,
 ];
 
-/// The collected signals.
+/// The source from which the supervisor reads its blocked signals.
 #[derive(Debug)]
 pub(super) struct Signals {
     descriptor: SignalFd,
@@ -33,6 +34,7 @@ pub(super) struct Signals {
     added: SigSet,
     /// Signals that were read but not yet handled.
     set_aside: RefCell<VecDeque<Signal>>,
+    /// Whether the supervisor may suspend itself. It may not if SIGTSTP was already ignored or blocked at startup.
     can_stop: bool,
 }
 
@@ -47,7 +49,7 @@ impl Signals {
         for signal in FORWARDED.into_iter().filter(|signal| !ignored.contains(*signal)) {
             wanted.add(signal);
         }
-        // These two are needed even if the caller ignored them. A blocked signal is queued in either case.
+        // The supervisor needs these two even if they were ignored at startup. A blocked signal is queued anyway.
         wanted.add(Signal::SIGCHLD);
         wanted.add(Signal::SIGCONT);
         // Blocking SIGTTOU allows reclaiming the terminal from the background. The signal is then never sent.
@@ -127,7 +129,7 @@ impl AsFd for Signals {
     }
 }
 
-/// The signals that were ignored when the program started.
+/// The signals that were ignored when the CLI started, as a bit mask.
 struct Ignored(u64);
 
 impl Ignored {
@@ -144,8 +146,10 @@ impl Ignored {
     }
 }
 
-/// Installs a handler for SIGCHLD, because the kernel discards the exit status of children while it is ignored. The
-/// handler never runs, because the signal is blocked.
+/// Replaces an inherited "ignore" for SIGCHLD with a handler.
+///
+/// While SIGCHLD is ignored, the kernel discards the exit status of children, which the supervisor needs. The handler
+/// never runs, because the signal is blocked.
 fn install_sigchld_handler() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _context = runtime.enter();

@@ -1,4 +1,7 @@
-//! The two helper processes of a run, which can start before the lock is granted.
+//! The two helper processes of a run: the child that will execute the command, and the guardian.
+//!
+//! They can be started while the CLI still waits for the lock, so that their startup does not add to the time for which
+//! the lock is held.
 
 use super::descendants::Strangers;
 use super::guardian::Guardian;

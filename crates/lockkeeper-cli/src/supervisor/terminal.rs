@@ -1,4 +1,8 @@
 //! Lends the controlling terminal to the command and takes it back.
+//!
+//! Only the terminal's foreground process group may read from it, and only that group gets the signal of Ctrl-C. The
+//! command runs in a group of its own. So the supervisor *lends* it the terminal, by making that group the foreground
+//! one.
 
 use nix::sys::termios::{SetArg, Termios, tcgetattr, tcsetattr};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
@@ -9,6 +13,7 @@ use std::io;
 #[derive(Debug)]
 pub(super) struct Terminal {
     device: File,
+    /// The supervisor's own process group.
     ours: Pid,
     lent: bool,
     /// Whether the command should get the terminal whenever the supervisor is in the foreground.
@@ -38,7 +43,7 @@ impl Terminal {
         tcgetpgrp(&self.device).is_ok_and(|group| group == self.ours)
     }
 
-    /// Whether the command's group has the terminal, and so gets the signals of its keys.
+    /// Whether the command's group has the terminal, and so gets the signals of keys such as Ctrl-C.
     pub(super) fn is_lent(&self) -> bool {
         self.lent
     }

@@ -1,4 +1,4 @@
-//! Wakes the supervisor from other threads.
+//! Wakes the supervisor from other threads, through an `eventfd` that the supervisor polls.
 
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::{Errno, read, write};

@@ -16,6 +16,6 @@ mod consensus;
 #[cfg(feature = "console")]
 mod console;
 mod operations;
-mod program;
+mod usage;
 
 use lockkeeper_testkit::lanes::main;

@@ -1,4 +1,4 @@
-//! The supervisor or its guardian is killed with SIGKILL.
+//! Tests what happens to the command when SIGKILL ends the supervisor or its helper process, the guardian.
 
 use crate::processes::{children, eventually, guardian, is_zombie, runs};
 use crate::stage::{LONG_LEASE, Running, Stage};

@@ -1,4 +1,4 @@
-//! A password typed on the command line does not stay there.
+//! Tests that a password typed on the command line is removed from what `ps` shows.
 
 use crate::stage::text;
 use lockkeeper_cli::arguments::{URL_VARIABLE, hide_passwords};
@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 pub(crate) const SUBCOMMAND: &str = "__secrecy";
 
-/// Re-executes as the program's `main` does, then prints the command line that `ps` would show, and the URL.
+/// Re-executes as the CLI's `main` does, then prints the command line that `ps` would show, and the URL.
 pub(crate) fn show_ourselves() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(hidden) = hide_passwords(&words) {

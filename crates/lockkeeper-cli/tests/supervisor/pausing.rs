@@ -1,4 +1,4 @@
-//! The pause after a command has exited, as between two terms.
+//! Tests the pause that the supervisor makes after a command has exited, as `elect` does between two terms.
 
 use crate::processes::{eventually, is_reaped};
 use crate::stage::{LONG_LEASE, Running, Stage};

@@ -1,4 +1,4 @@
-//! Processes as `/proc` shows them.
+//! Helpers that inspect processes through `/proc`.
 
 use nix::unistd::{Pid, getsid};
 use std::fs;

@@ -1,4 +1,4 @@
-//! A terminal session on a pseudo-terminal.
+//! A fixture that runs a terminal session on a pseudo-terminal.
 
 use crate::processes::{TIMEOUT, session_members};
 use nix::sys::signal::{Signal, kill};

@@ -1,4 +1,5 @@
-//! A script that a signal ends at once, while the service that it has started needs time to stop.
+//! Tests a supervised shell script that has started a service. A signal ends the script at once, but the service needs
+//! time to stop. The lock must stay held until the service has ended too.
 
 use crate::processes::{eventually, is_reaped, is_stopped, runs};
 use crate::screen::Screen;

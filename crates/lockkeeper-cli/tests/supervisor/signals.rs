@@ -1,4 +1,4 @@
-//! Signals to the supervisor.
+//! Tests how the supervisor handles the signals that it receives.
 
 use crate::processes::{eventually, guardian, is_stopped, runs};
 use crate::stage::{LONG_LEASE, Stage, text};

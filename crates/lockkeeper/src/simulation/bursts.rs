@@ -1,4 +1,8 @@
-//! The clean-up after many calls that were abandoned at once.
+//! Tests of the clean-up after a burst of abandoned acquires.
+//!
+//! If a caller drops its acquire before the reply arrives, the server may have granted the lock. The keeper therefore
+//! releases that lock in the background. These tests abandon thousands of calls at once. They check that the resulting
+//! releases do not hold up unrelated acquires, and do not pile up without bound.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +23,7 @@ use crate::service::wait_queue::GuardInner;
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 const BURST: usize = 2_000;
 
+/// Creates a keeper on a simulated Redis server. Returns the keeper's services and the network.
 fn client() -> (Arc<Core>, Network) {
     let network = Network::new();
     let keeper = RedisModel::new(&network).keeper(&network.link(), Keeper::builder());
@@ -39,7 +44,7 @@ async fn acquire(
     queue.acquire(&request).await
 }
 
-/// Starts a call for each name, and drops it before a reply.
+/// Starts an acquire for each name, and drops it before its reply arrives.
 fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Item = usize>) {
     for name in names {
         assert!(

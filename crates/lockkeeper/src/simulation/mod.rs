@@ -1,7 +1,11 @@
-//! Whole keepers on a simulated network, in virtual time. Only the repository's tests use this module.
+//! Runs whole keepers on a simulated network, in virtual time. Only the repository's tests use this module.
 //!
-//! A keeper runs the shipped services on the caller's runtime, which must be a paused current-thread runtime. Its
-//! requests cross a [`Network`], which injects faults, to a model of the server such as the [`RedisModel`].
+//! With real servers, a test can hardly lose one particular reply, and must really wait for a lease to expire. Here a
+//! keeper runs the library's real services, but its requests cross a [`Network`] that can inject faults. They arrive at
+//! an in-memory *model* of the server, such as the [`RedisModel`].
+//!
+//! All tasks run on the caller's runtime, which must be a current-thread runtime with tokio's clock paused. That clock
+//! is the *virtual time*: it jumps to the next timer whenever all tasks are idle.
 
 #![allow(
     clippy::must_use_candidate,
@@ -25,7 +29,7 @@ pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
 pub use self::session::{Flavour, SessionBackup, SessionDefect, SessionModel, SessionOptions};
 pub use crate::base::random::seeded::{Seeded, seed};
 
-/// An [`Error::Busy`](crate::Error::Busy), which only the library can create.
+/// Creates an [`Error::Busy`](crate::Error::Busy) for tests outside the library, which cannot construct one.
 pub fn busy(name: &str, time_left: Option<std::time::Duration>) -> crate::Error {
     crate::Error::busy(&name, time_left)
 }

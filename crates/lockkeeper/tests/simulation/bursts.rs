@@ -10,10 +10,10 @@ use tokio::time::sleep;
 
 use crate::fixture::{Bed, ROUND_TRIP, acquires, hour, ms, releases, runs, secs, spawn, timed};
 
-/// It takes the server longer than a response limit.
+/// It takes the server longer than a response timeout.
 const BURST: usize = 1_000;
 
-/// It also outlasts the patience of a call without a limit.
+/// It also outlasts the retry deadline of a call without a wait timeout.
 const LARGE_BURST: usize = 5_000;
 
 const SERVICE_TIME: Duration = ms(3);
@@ -139,17 +139,17 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
     network.freeze(0);
     let tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
-    let (limited, unlimited) = (keeper.mutex("limited").max_wait(ms(700)), keeper.mutex("unlimited"));
-    let (limited, unlimited) = tokio::join!(timed(limited.lock()), timed(unlimited.lock()));
+    let (bounded, unbounded) = (keeper.mutex("limited").max_wait(ms(700)), keeper.mutex("unlimited"));
+    let (bounded, unbounded) = tokio::join!(timed(bounded.lock()), timed(unbounded.lock()));
     let tries = join_all(tries).await.into_iter().map(|tried| (tried.unwrap(), secs(2)));
-    for ((ended, took), expected) in tries.chain([(limited, ms(700)), (unlimited, secs(10))]) {
+    for ((ended, took), expected) in tries.chain([(bounded, ms(700)), (unbounded, secs(10))]) {
         assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
         assert_eq!(took, expected);
     }
 }
 
 #[test(paused, model = FAMILIES)]
-async fn a_time_limit_covers_the_queue_and_leaves_nothing_behind(family: Family) {
+async fn a_timeout_covers_the_queue_and_leaves_nothing_behind(family: Family) {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
     // This opens the session of the tries.
@@ -203,7 +203,7 @@ async fn callers_that_are_not_polled_block_no_other() {
 
 /// The first request is lost, and the renewals of another hold show that the server works.
 #[test(paused)]
-async fn a_try_is_repeated_while_the_server_answers_others() {
+async fn a_try_is_retried_while_the_server_answers_others() {
     let client = Bed::new(Layout::Redisson).client();
     let _chatty = chatty_hold(&client).await;
     client.link.on(acquires("a")).times(1).black_hole();
@@ -286,7 +286,7 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
 }
 
 #[test(paused)]
-async fn a_refused_release_is_repeated_during_a_burst() {
+async fn a_refused_release_is_retried_during_a_burst() {
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, Family::Redis).await;
     let guard = keeper.mutex("dropped").lock().await.unwrap();

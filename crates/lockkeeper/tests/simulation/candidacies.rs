@@ -1,4 +1,4 @@
-//! A standing candidacy in outages and pauses, on each store.
+//! Tests a `Candidacy`, which campaigns in the background, during outages and pauses on each store.
 
 use lockkeeper::simulation::{Fault, Matcher};
 use lockkeeper::{Candidacy, Error, Keeper, Refusal};

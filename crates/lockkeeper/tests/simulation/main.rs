@@ -1,4 +1,4 @@
-//! Whole keepers on a simulated network, in virtual time. No test here needs a server.
+//! Tests that run complete keepers on a simulated network, in virtual time. No test here needs a server.
 
 #[macro_use]
 extern crate lockkeeper_testkit;

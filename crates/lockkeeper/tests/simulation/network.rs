@@ -1,4 +1,4 @@
-//! The simulated network and the model of Redis do what the other tests rely on.
+//! Tests the simulated network and the model of Redis themselves, because the other tests rely on their behaviour.
 
 use std::time::Duration;
 
@@ -141,8 +141,8 @@ async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
     assert_eq!(bed.count("a"), 2);
     guard.unlock().await.unwrap();
     bed.node(1).restart();
-    let refused = mutex.try_lock().await;
-    assert!(matches!(refused, Err(Error::NoQuorum { .. })), "{refused:?}");
+    let failed = mutex.try_lock().await;
+    assert!(matches!(failed, Err(Error::NoQuorum { .. })), "{failed:?}");
     sleep(secs(60)).await;
     drop(mutex.try_lock().await.unwrap());
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Connect).on_node(1)), 2);

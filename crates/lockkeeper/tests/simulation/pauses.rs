@@ -13,7 +13,7 @@ use crate::slow::{SlowStore, keepers, models};
 const PAUSE: Duration = secs(70);
 
 #[test(paused)]
-async fn a_paused_caller_does_not_repeat_a_change_that_the_server_has_forgotten() {
+async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten() {
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
     link.set_latency(Duration::ZERO);
@@ -131,19 +131,19 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
 async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
-    let patient = counter(&client, 3).await.max_wait(secs(600));
-    let hasty = patient.clone().max_wait(secs(15));
+    let long_wait = counter(&client, 3).await.max_wait(secs(600));
+    let short_wait = long_wait.clone().max_wait(secs(15));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
     let second = async {
         sleep(secs(1)).await;
         let refusing = client.link.on(Matcher::any()).refuse_connections();
         sleep(secs(11)).await;
-        let mut acquiring = pin!(patient.acquire(1));
+        let mut acquiring = pin!(long_wait.acquire(1));
         timeout(PAUSE, &mut acquiring).await.unwrap_err();
         refusing.remove();
         acquiring.await
     };
-    let results = tokio::join!(hasty.acquire(1), second);
+    let results = tokio::join!(short_wait.acquire(1), second);
     assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
 }
 

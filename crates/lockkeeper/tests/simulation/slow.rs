@@ -1,4 +1,4 @@
-//! A server that needs longer than the response limit for each request, but less than a tenth of the lease.
+//! A server that needs longer than the response timeout for each request, but less than a tenth of the lease.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -66,7 +66,7 @@ async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
 }
 
 #[test(paused, model = models())]
-async fn a_request_with_a_longer_limit_is_still_revoked(store: SlowStore) {
+async fn a_request_with_a_longer_timeout_is_still_revoked(store: SlowStore) {
     for cancelled_after in (500..10_000).step_by(500).map(ms) {
         let (_seeded, network) = (seed(1), Network::new());
         let [(caller, link), (other, _)] = keepers(&network, store);
@@ -135,8 +135,8 @@ async fn beside_quick_calls<T>(keeper: &Keeper, call: impl Future<Output = T>) -
 }
 
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
-async fn a_read_that_always_takes_longer_than_its_limit_ends(store: SlowStore) {
-    // A session has its own time limit, which the quick calls keep short.
+async fn a_read_that_always_takes_longer_than_its_timeout_ends(store: SlowStore) {
+    // A session has its own timeout, which the quick calls keep short.
     for (delay, succeeds) in [(secs(4), matches!(store, SlowStore::Redis)), (secs(300), false)] {
         let (_seeded, network) = (seed(1), Network::new());
         let [(keeper, link), _] = keepers(&network, store);
@@ -147,7 +147,7 @@ async fn a_read_that_always_takes_longer_than_its_limit_ends(store: SlowStore) {
 }
 
 #[test(paused)]
-async fn an_unanswered_wait_times_out_only_at_its_own_limit() {
+async fn an_unanswered_wait_times_out_only_at_its_own_timeout() {
     let (_seeded, network) = (seed(1), Network::new());
     let (link, builder) = (network.link(), Keeper::builder().unreachable_after(Duration::MAX));
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());

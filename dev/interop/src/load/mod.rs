@@ -96,8 +96,8 @@ impl Worker {
     }
 
     async fn round(&mut self, contended: &Contended) -> bool {
-        let patient = self.random.u8(0..4) > 0;
-        let wait = if patient {
+        let waits_long = self.random.u8(0..4) > 0;
+        let wait = if waits_long {
             LONG_TIMEOUT
         } else {
             Duration::from_millis(self.random.u64(0..20))
@@ -119,12 +119,12 @@ impl Worker {
             Ok(hold) => hold,
             Err(error) if error.is_busy() || matches!(error, Error::TimedOut { .. }) => {
                 for attempt in attempts {
-                    attempt.refused(if patient { "stuck" } else { "impatient" });
+                    attempt.refused(if waits_long { "stuck" } else { "impatient" });
                 }
                 return false;
             }
             // The wait was too short for a reply. Any grant is released in the background.
-            Err(Error::Unreachable { .. }) if !patient => {
+            Err(Error::Unreachable { .. }) if !waits_long => {
                 for attempt in attempts {
                     attempt.refused("impatient");
                 }

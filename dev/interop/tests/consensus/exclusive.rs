@@ -37,8 +37,8 @@ pub(crate) async fn attempts_fail_only_while_the_other_side_holds(stage: Stage) 
     ours.release().await;
 
     let theirs = stage.acquire(Theirs, 0).await;
-    let refused = attempt().await.err();
-    assert!(refused.as_ref().is_some_and(Error::is_busy), "{refused:?}");
+    let busy = attempt().await.err();
+    assert!(busy.as_ref().is_some_and(Error::is_busy), "{busy:?}");
     theirs.release().await;
     attempt().await.expect("no attempt left an entry").release().await;
 }

@@ -53,7 +53,7 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sta
             tokens.borrow_mut().extend(held.token);
             held.release().await;
         }
-        // Once the peer is in the queue and the budget has ended, none of our callers overtakes it.
+        // Once the peer is in the queue and the hand-off budget has ended, none of our callers overtakes it.
         let guard = mutex.lock().await.unwrap();
         let (waiter, served) = (stage.enqueue(Theirs, 1).await, tokens.borrow().len());
         keep_waiting([&waiter]).await;

@@ -58,8 +58,8 @@ pub(crate) async fn an_upgrade_respects_their_readers(write: Stage) {
     let read = write.with("read");
     let guard = write.keeper().await.rwlock(write.name).read().await.unwrap();
     let reader = read.acquire(Theirs, 0).await;
-    let (guard, refused) = guard.try_upgrade().await.unwrap_err();
-    assert!(refused.is_busy(), "{refused:?}");
+    let (guard, busy) = guard.try_upgrade().await.unwrap_err();
+    assert!(busy.is_busy(), "{busy:?}");
     reader.release().await;
 
     let guard = guard.try_upgrade().await.unwrap();

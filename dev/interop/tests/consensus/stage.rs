@@ -56,7 +56,7 @@ impl Stage {
             name,
             root: "/locks",
         };
-        // Starts the peer outside the time limits of the test.
+        // Starts the peer outside the timeouts of the test.
         stage.peer();
         stage
     }

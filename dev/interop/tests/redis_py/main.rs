@@ -37,7 +37,7 @@ async fn soon<F: Future>(what: &str, future: F) -> F::Output {
 }
 
 #[tokio::test]
-async fn python_holds_and_rust_is_refused() {
+async fn python_holds_and_rust_finds_it_busy() {
     let python = STAGE.python.thread("refused-rust");
     let mutex = mutex("refused-rust").await;
     assert!(python.ask::<bool>("lock acquire refused-rust 60000").await);
@@ -49,7 +49,7 @@ async fn python_holds_and_rust_is_refused() {
 }
 
 #[tokio::test]
-async fn rust_holds_and_python_is_refused() {
+async fn rust_holds_and_python_finds_it_busy() {
     let python = STAGE.python.thread("refused-python");
     let guard = mutex("refused-python").await.lock().await.unwrap();
     assert!(!python.ask::<bool>("lock acquire refused-python 60000 0").await);
@@ -127,16 +127,16 @@ async fn both_extend_what_the_other_waits_for() {
 #[tokio::test]
 async fn neither_frees_the_others() {
     let python = STAGE.python.thread("foreign");
-    // Python's lease expires and we acquire. Python's later calls are refused.
+    // Python's lease expires and we acquire. Python's later calls fail.
     assert!(python.ask::<bool>("lock acquire foreign 200").await);
     let mutex = mutex("foreign").await;
     let guard = soon("the end of Python's lifetime", mutex.lock()).await.unwrap();
     for method in ["release", "extend foreign 60000", "reacquire"] {
         let (method, rest) = method.split_once(' ').unwrap_or((method, "foreign"));
-        let refused = python.attempt(format!("lock {method} {rest}")).await;
+        let failed = python.attempt(format!("lock {method} {rest}")).await;
         // redis-py's release clears its token first, so later calls raise another error class.
-        let refused = refused.expect_err("a lock of ours").0;
-        assert!(refused.contains("lock"), "{refused}");
+        let failed = failed.expect_err("a lock of ours").0;
+        assert!(failed.contains("lock"), "{failed}");
     }
     assert!(guard.remaining() > Duration::from_secs(20));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

@@ -37,14 +37,14 @@ async fn killed_java_holders_are_survived() {
         waiting.push(tokio::spawn(async move {
             // While it lives, its watchdog keeps the lock for longer than one watchdog time.
             let wait = Some(Duration::from_secs(4));
-            let refused = kind.acquire(&keeper, &name, wait, Lease::fixed(LONG)).await;
-            assert!(refused.as_ref().is_err_and(lockkeeper::Error::is_busy), "{refused:?}");
+            let failed = kind.acquire(&keeper, &name, wait, Lease::fixed(LONG)).await;
+            assert!(failed.as_ref().is_err_and(lockkeeper::Error::is_busy), "{failed:?}");
             name
         }));
     }
     let mut names = Vec::new();
-    for refused in waiting {
-        names.push(refused.await.unwrap());
+    for failed in waiting {
+        names.push(failed.await.unwrap());
     }
     let granted: Vec<_> = pairs("java-holder")
         .map(|(_, _, kind, name)| {
@@ -66,13 +66,13 @@ async fn killed_rust_holders_are_survived() {
         .map(|(_, ours, _, name)| format!("{ours}:{name}"))
         .collect();
     let mut rust = stage.another_rust(&objects).await;
-    let mut refused = Vec::new();
+    let mut failed = Vec::new();
     for (theirs, _, _, name) in pairs("rust-holder") {
         // While it lives, its leases are renewed for longer than one lease.
-        refused.push(stage.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
+        failed.push(stage.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
     }
-    for refused in refused {
-        assert!(!refused.value::<bool>().await);
+    for failed in failed {
+        assert!(!failed.value::<bool>().await);
     }
     let mut waiting = Vec::new();
     for (theirs, _, _, name) in pairs("rust-holder") {

@@ -1,4 +1,5 @@
-//! For each pair of conflicting objects, Java and Rust refuse and wake each other.
+//! For each pair of conflicting objects, a holder in Java or Rust blocks the other side, and its release wakes that
+//! side.
 
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ macro_rules! pairs {
             const PAIR: Pair = Pair { theirs: $theirs, ours: $ours };
 
             #[tokio::test]
-            async fn each_is_refused() {
-                super::each_is_refused($stage, PAIR).await;
+            async fn each_finds_the_lock_busy() {
+                super::each_finds_the_lock_busy($stage, PAIR).await;
             }
 
             #[tokio::test]
@@ -65,15 +66,15 @@ pairs! {
     spin: "spin" and "spin" on &Stage::new();
 }
 
-async fn each_is_refused(stage: &Stage, pair: Pair) {
+async fn each_finds_the_lock_busy(stage: &Stage, pair: Pair) {
     let name = &pair.name("refused");
     let (java, keeper) = (stage.thread(name), stage.keeper().await);
     let theirs = pair.theirs;
 
     java.tell(format!("{theirs} lock {name}")).await;
     for wait in [Duration::ZERO, ms(300)] {
-        let refused = pair.acquire(&keeper, name, Some(wait)).await;
-        assert!(refused.as_ref().is_err_and(lockkeeper::Error::is_busy), "{refused:?}");
+        let busy = pair.acquire(&keeper, name, Some(wait)).await;
+        assert!(busy.as_ref().is_err_and(lockkeeper::Error::is_busy), "{busy:?}");
     }
     java.tell(format!("{theirs} unlock {name}")).await;
 
@@ -149,7 +150,7 @@ async fn each_reports_the_holder(stage: &Stage, pair: Pair) {
     assert_eq!(found.holders[0].owner, hold.owner());
     let left: u64 = java.ask(format!("{theirs} remainTimeToLive {name}")).await;
     assert!((30_001..=60_000).contains(&left), "{left}");
-    let refused = java.attempt(format!("{theirs} unlock {name}")).await.unwrap_err();
-    assert!(refused.0.starts_with("IllegalMonitorStateException"), "{refused}");
+    let rejected = java.attempt(format!("{theirs} unlock {name}")).await.unwrap_err();
+    assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");
     hold.release().await.unwrap();
 }

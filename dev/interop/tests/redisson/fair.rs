@@ -63,8 +63,8 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     java.tell("fair lock fair-2 60000").await;
 
     // One Rust waiter times out, one is dropped, and a Java waiter gives up.
-    let refused = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    let timed_out = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     stage().queued("fair-2", 0).await;
     let dropped = keeper.fair_mutex("fair-2");
     let waiting = tokio::spawn(async move { dropped.lock().await });
@@ -153,8 +153,8 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
     stage().queued("fair-5", 2).await;
     dead.kill().unwrap();
     // Three seconds of lease and five of grace; Java alone would keep the dead one for five minutes.
-    let limit = Duration::from_secs(30);
-    let granted = tokio::time::timeout(limit, waiting.value::<String>()).await;
+    let timeout = Duration::from_secs(30);
+    let granted = tokio::time::timeout(timeout, waiting.value::<String>()).await;
     granted.expect("a grant after lease and grace");
     behind.tell("fair unlock fair-5").await;
 }
@@ -169,8 +169,8 @@ async fn a_try_overtakes_no_waiter() {
     // The lock is free but the head is dead. Its entry counts until it expires.
     waiter.kill();
     let () = stage().server.query(cmd("DEL").arg("fair-6")).await;
-    let refused = keeper.fair_mutex("fair-6").try_lock().await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let busy = keeper.fair_mutex("fair-6").try_lock().await;
+    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert!(!java.ask::<bool>("fair tryLock fair-6").await);
     stage().queued("fair-6", 1).await;
 }

@@ -75,8 +75,8 @@ async fn every_way_of_javas_to_lock_raises_it() {
 async fn java_waits_for_its_token() {
     let (java, keeper) = (stage().thread("fenced-4"), stage().keeper().await);
     let guard = keeper.fenced_mutex("fenced-4").lock().await.unwrap();
-    let refused: String = java.ask("fenced tryLockAndGetToken fenced-4 0").await;
-    assert_eq!(refused, "null");
+    let token_when_busy: String = java.ask("fenced tryLockAndGetToken fenced-4 0").await;
+    assert_eq!(token_when_busy, "null");
     let waiting = java.start("fenced tryLockAndGetToken fenced-4 60000 60000");
     stage().waiting("fenced", "fenced-4", 1).await;
     let token = guard.token().get();

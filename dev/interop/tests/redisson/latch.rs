@@ -124,7 +124,7 @@ async fn a_latch_that_java_deletes_is_reported_as_removed() {
     assert!(!java.ask::<bool>("latch delete latch-5").await);
 }
 
-/// A removal by either side wakes no Redisson waiter. A timed wait runs to its limit and then reports success.
+/// A removal by either side wakes no Redisson waiter. A timed wait runs to its timeout and then reports success.
 #[tokio::test]
 async fn a_latch_that_we_remove_is_gone_for_java() {
     let (java, waiter) = (stage().thread("latch-6"), stage().thread("latch-6-waiter"));
@@ -149,12 +149,12 @@ async fn a_killed_java_process_disturbs_nobody() {
     java.kill();
     stage().listening(&channel("latch-7"), 0).await;
     let ours = waiting(&keeper, "latch-7").await;
-    let refused = keeper
+    let failed = keeper
         .latch("latch-7")
         .max_wait(Duration::from_millis(100))
         .wait()
         .await;
-    assert!(refused.is_err(), "{refused:?}: the count is still one");
+    assert!(failed.is_err(), "{failed:?}: the count is still one");
     assert_eq!(keeper.latch("latch-7").count_down().await.unwrap(), 0);
     assert_eq!(soon("the end", ours).await.unwrap(), LatchEnd::Open);
 }

@@ -120,10 +120,10 @@ async fn two_of_each() {
         ours.push(Process::start(env!("CARGO_BIN_EXE_lockkeeper-interop-worker"), arguments).unwrap());
     }
 
-    let limit = Duration::from_secs(seconds) + END;
+    let timeout = Duration::from_secs(seconds) + END;
     let mut grants: Vec<u64> = Vec::new();
     for process in &mut ours {
-        let output = process.line_starting_with("grants ", limit).await;
+        let output = process.line_starting_with("grants ", timeout).await;
         grants.push(output.expect("a process without a fault").parse().unwrap());
     }
     for pending in theirs {
@@ -163,17 +163,17 @@ fn with_permits() -> Vec<(Contended, u32)> {
 async fn judge(server: &RedisServer, files: &[PathBuf]) {
     let history = History::read(files).unwrap();
     let mut counted: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut refused: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut not_granted: BTreeMap<&str, u64> = BTreeMap::new();
     for entry in history.entries() {
         match &entry.ending {
             Some(Ending::Granted(_)) => *counted.entry(&entry.object).or_default() += 1,
-            Some(Ending::Refused(reason)) => *refused.entry(reason).or_default() += 1,
+            Some(Ending::Refused(reason)) => *not_granted.entry(reason).or_default() += 1,
             _ => {}
         }
     }
-    println!("grants {counted:?}, refused {refused:?}");
+    println!("grants {counted:?}, refused {not_granted:?}");
     history.assert_sound();
-    assert_eq!(refused.get("stuck"), None, "a wait of 30 seconds ended without a grant");
+    assert_eq!(not_granted.get("stuck"), None, "a wait of 30 seconds ended without a grant");
     for contended in contended() {
         for name in &contended.names() {
             match contended.limit {

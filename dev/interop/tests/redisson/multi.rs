@@ -23,10 +23,10 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
     let all = several(&keeper, &["multi-1-a", "multi-1-b", "multi-1-c"]);
     for name in ["multi-1-a", "multi-1-b", "multi-1-c"] {
         java.tell(format!("mutex lock {name} 60000")).await;
-        let refused = all.try_lock().await.unwrap_err();
+        let failed = all.try_lock().await.unwrap_err();
         assert!(
-            matches!(&refused, Error::Busy { name: busy, .. } if busy == name),
-            "{refused:?}"
+            matches!(&failed, Error::Busy { name: busy, .. } if busy == name),
+            "{failed:?}"
         );
         for other in ["multi-1-a", "multi-1-b", "multi-1-c"] {
             assert_eq!(is_free(&keeper, other).await, other != name);
@@ -51,13 +51,13 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
     for name in names {
         let found = keeper.inspect(name).await.unwrap();
         assert_eq!(found.holders[0].owner, owner);
-        let refused = keeper.mutex(name).try_lock().await;
-        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+        let busy = keeper.mutex(name).try_lock().await;
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
     // Sets that have one name in common, and the same set in another order.
     for set in [&["multi-2-b", "multi-2-a"][..], &["multi-2-b", "multi-2-c"]] {
-        let refused = several(&keeper, set).try_lock().await;
-        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+        let busy = several(&keeper, set).try_lock().await;
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
     let waiting = tokio::spawn({
         let all = several(&keeper, &names);

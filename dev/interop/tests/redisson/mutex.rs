@@ -184,8 +184,8 @@ async fn we_free_javas_by_force() {
     stage().listening(&channel("mutex-8"), 1).await;
     assert!(keeper.force_unlock("mutex-8").await.unwrap());
     soon("a grant by our message", waiting.value::<String>()).await;
-    let refused = java.attempt("mutex unlock mutex-8").await.unwrap_err();
-    assert!(refused.0.starts_with("IllegalMonitorStateException"), "{refused}");
+    let rejected = java.attempt("mutex unlock mutex-8").await.unwrap_err();
+    assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");
     other.tell("mutex unlock mutex-8").await;
 }
 
@@ -246,8 +246,8 @@ async fn a_key_of_another_kind_is_reported_as_such() {
         keeper.mutex("mutex-11").try_lock().await,
         Err(Error::WrongKind { .. })
     ));
-    let refused = java.attempt("mutex tryLock mutex-11").await.unwrap_err();
-    assert!(refused.0.contains("WRONGTYPE"), "{refused}");
+    let failed = java.attempt("mutex tryLock mutex-11").await.unwrap_err();
+    assert!(failed.0.contains("WRONGTYPE"), "{failed}");
     assert!(matches!(
         keeper.force_unlock("mutex-11").await,
         Err(Error::WrongKind { .. })

@@ -195,8 +195,8 @@ async fn a_permit_of_java_that_ran_out_is_ours() {
     let id: String = java.ask("permits acquire permits-5 1 500").await;
     let permit = soon("the end of Java's lease", semaphore.acquire()).await.unwrap();
     assert!(!java.ask::<bool>(format!("permits tryRelease permits-5 {id}")).await);
-    let refused = java.attempt(format!("permits release permits-5 {id}")).await;
-    assert!(refused.is_err(), "a permit that ran out cannot be released");
+    let failed = java.attempt(format!("permits release permits-5 {id}")).await;
+    assert!(failed.is_err(), "a permit that ran out cannot be released");
     assert_eq!(semaphore.available_permits().await.unwrap(), 0);
     permit.unlock().await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), 1);

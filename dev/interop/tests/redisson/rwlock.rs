@@ -157,8 +157,8 @@ async fn javas_downgrade_lets_our_readers_in() {
     java.tell("write lock rwlock-6 60000").await;
     java.tell("read lock rwlock-6 60000").await;
     let lock = handle(&keeper, "rwlock-6");
-    for refused in [lock.try_read().await.err(), lock.try_write().await.err()] {
-        assert!(matches!(refused, Some(Error::Busy { .. })), "{refused:?}");
+    for busy in [lock.try_read().await.err(), lock.try_write().await.err()] {
+        assert!(matches!(busy, Some(Error::Busy { .. })), "{busy:?}");
     }
     let reading = lock.clone().polling(Polling::every(seconds(1)));
     let waiting = tokio::spawn(async move { reading.read().await });
@@ -210,8 +210,8 @@ async fn force_from_either_side() {
     stage().asleep("rwlock-8-other").await;
     assert!(keeper.force_unlock("rwlock-8").await.unwrap());
     soon("a call to Java", waiting.value::<String>()).await;
-    let refused = java.attempt("write unlock rwlock-8").await.unwrap_err();
-    assert!(refused.0.starts_with("IllegalMonitorStateException"), "{refused}");
+    let rejected = java.attempt("write unlock rwlock-8").await.unwrap_err();
+    assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");
     other.tell("read unlock rwlock-8").await;
 }
 
@@ -249,8 +249,8 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
     dead.kill().unwrap();
     // The live reader holds for two of the dead reader's leases. After its release a writer enters soon. Old Redisson
     // versions keep the dead reader for one more watchdog timeout of three seconds.
-    let refused = handle(&keeper, "rwlock-9").max_wait(seconds(4)).write().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    let timed_out = handle(&keeper, "rwlock-9").max_wait(seconds(4)).write().await;
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     live.thread("live").tell("read unlock rwlock-9").await;
     let writer = handle(&keeper, "rwlock-9");
     soon("a writer past a dead reader", writer.write())
@@ -266,16 +266,16 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
     let (java, keeper) = (stage().thread("rwlock-10"), stage().keeper().await);
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");
-    for refused in [lock.try_read().await.err(), lock.try_write().await.err()] {
+    for rejected in [lock.try_read().await.err(), lock.try_write().await.err()] {
         assert!(
-            matches!(refused, Some(Error::WrongKind { .. })),
-            "{refused:?}: Java's would come in"
+            matches!(rejected, Some(Error::WrongKind { .. })),
+            "{rejected:?}: Java's would come in"
         );
     }
     java.tell("mutex unlock rwlock-10").await;
     java.tell("read lock rwlock-10 60000").await;
-    let refused = keeper.mutex("rwlock-10").try_lock().await;
-    assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
+    let rejected = keeper.mutex("rwlock-10").try_lock().await;
+    assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
     java.tell("read unlock rwlock-10").await;
 }
 

@@ -72,15 +72,15 @@ async fn acquires(peer: &PeerThread<'_>, name: &str, wait: u64) -> bool {
 }
 
 #[tokio::test]
-async fn each_holds_and_the_other_is_refused() {
+async fn each_holds_and_the_other_finds_it_busy() {
     let stage = Stage::new();
     let peer = stage.peer.thread("one");
     let mutex = stage.mutex("a").await;
     assert!(acquires(&peer, "a", 0).await);
-    let refused = mutex.try_lock().await;
+    let busy = mutex.try_lock().await;
     assert!(
-        matches!(refused, Err(Error::Busy { time_left: Some(_), .. })),
-        "{refused:?}"
+        matches!(busy, Err(Error::Busy { time_left: Some(_), .. })),
+        "{busy:?}"
     );
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");

@@ -9,7 +9,7 @@ use redis::{FromRedisValue, Value, cmd};
 use crate::server::{RedisServer, ServerBuilder};
 use crate::wait::wait_until;
 
-/// Time limit for forming the cluster, a failover or a slot migration.
+/// Timeout for forming the cluster, a failover or a slot migration.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SLOTS: u16 = 16_384;

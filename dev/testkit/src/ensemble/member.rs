@@ -15,7 +15,7 @@ use super::Store;
 use crate::server::Running;
 use crate::{Relay, free_address, signal};
 
-/// Time limit for a reply to a status request.
+/// Timeout for a reply to a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of the relay in front of a listener for other members.

@@ -23,7 +23,7 @@ use member::Member;
 use crate::skip::is_available;
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};
 
-/// Time limit for starting and for electing a leader.
+/// Timeout for starting and for electing a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

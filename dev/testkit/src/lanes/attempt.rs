@@ -14,7 +14,7 @@ use super::gate::assert_servers_are_allowed;
 /// A panic whose message starts with this is marked as a timeout.
 pub const TIMEOUT_MARK: &str = "timed out: ";
 
-/// Like `assert!`, for an upper bound of a time. Its failure is marked as a timeout, so a stall makes it void.
+/// Like `assert!`, for an upper bound of a time. Its failure is marked as a timeout, so a stall makes it inconclusive.
 #[macro_export]
 macro_rules! assert_in_time {
     ($bound:expr $(,)?) => {
@@ -112,7 +112,7 @@ pub(super) enum Outcome {
 /// A test that hangs is left behind with its thread.
 pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
     let (sender, ended) = mpsc::channel();
-    let (body, limit) = (row.body.clone(), row.lane.watchdog());
+    let (body, timeout) = (row.body.clone(), row.lane.watchdog());
     let (danger, strays) = (Arc::new(AtomicBool::new(false)), STRAY_DANGERS.load(Ordering::SeqCst));
     let own_danger = Arc::clone(&danger);
     let run = move || {
@@ -129,10 +129,10 @@ pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
     let hung = |_| {
         Err((
             "the watchdog".to_owned(),
-            format!("the test has not ended after {limit:?}"),
+            format!("the test has not ended after {timeout:?}"),
         ))
     };
-    let ended = ended.recv_timeout(limit).unwrap_or_else(hung);
+    let ended = ended.recv_timeout(timeout).unwrap_or_else(hung);
     ended.unwrap_or_else(|(location, message)| Outcome::Failed {
         location,
         message,

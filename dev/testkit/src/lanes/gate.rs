@@ -1,4 +1,4 @@
-//! Admits the tests of one lane at a time, and only so many at once.
+//! Schedules the tests: only one lane runs at a time, with a limit on the number of concurrent tests.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 

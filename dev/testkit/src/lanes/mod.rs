@@ -1,4 +1,5 @@
-//! The test runner: one table of cases, the values that each runs with, and the lane of each row.
+//! The test runner. A *case* is a test function, and may run with several values. Each such run is a *row* of one
+//! table. Every row belongs to a *lane*, a class of tests that need similar servers and time.
 //!
 //! A test program sets `harness = false`, declares `#[macro_use] extern crate lockkeeper_testkit;` and calls
 //! [`main`]. That replaces the attribute `#[test]`, whose arguments then add a function's rows to the table:

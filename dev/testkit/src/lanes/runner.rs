@@ -1,4 +1,5 @@
-//! Runs the chosen rows, repeats void ones, and prints the times.
+//! Runs the selected tests and prints their times. A test that times out during a stall of the machine is inconclusive,
+//! and runs once more.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -16,8 +17,8 @@ use super::{Lane, Row, WORKER_FLAG, Worker};
 
 /// Runs the tests of this program. It takes the arguments of Rust's own runner, and `--list` prints the table.
 ///
-/// A test on a real server that times out during a stall of the machine is void, and runs once more alone. That never
-/// applies if the test, or a thread or task, has also panicked for another reason.
+/// A test on a real server that times out during a stall of the machine is inconclusive, and runs once more alone. That
+/// never applies if the test, or a thread or task, has also panicked for another reason.
 ///
 /// # Panics
 ///
@@ -90,7 +91,7 @@ impl Run {
                 }
             )
         {
-            println!("void: {name} failed during a stall of {stall:.1?}, and runs once more alone");
+            println!("inconclusive: {name} failed during a stall of {stall:.1?}, and runs once more alone");
             (outcome, _) = self.attempt(name, row, 1);
         }
         match outcome {

@@ -1,4 +1,4 @@
-//! Builds the table, and chooses the rows to run.
+//! Builds the table of all tests, and selects the rows to run.
 
 use std::env;
 
@@ -73,7 +73,7 @@ impl Selection {
         (self.filters.is_empty() || self.filters.iter().any(matches)) && !self.arguments.skip.iter().any(matches)
     }
 
-    /// Refuses a run that would pass without running the test that it names, or that nextest cannot run.
+    /// Rejects a run that would pass without running the test that it names, or that nextest cannot run.
     ///
     /// Cargo gives a filter to every test program, so a name that this program lacks is an error only under nextest.
     pub(super) fn check(&self, chosen: usize, left_out: Option<&Lane>) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! A witness for stalls: a thread that notices when it is woken late.
+//! Detects stalls of the machine. A thread sleeps in short ticks, and records each time that it wakes much too late.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;

@@ -1,4 +1,4 @@
-//! Stand-ins for rented Redis: real servers with the restrictions that providers impose.
+//! Stand-ins for managed Redis services: real servers with the restrictions that providers impose.
 
 mod gateway;
 

@@ -33,7 +33,7 @@ use crate::server::wall_clock;
 use crate::skip::is_available;
 use crate::{LossyRelay, Relay, free_address, signal, wait_until};
 
-/// Time limit for starting, recovering and catching up.
+/// Timeout for starting, recovering and catching up.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn is_server_available() -> bool {

@@ -44,7 +44,7 @@ use journal::Journal;
 use link::Link;
 use rule::RuleBook;
 
-/// Time limit for the proxy's thread to carry out a command.
+/// Timeout for the proxy's thread to carry out a command.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State shared by the handle and the proxy's thread.

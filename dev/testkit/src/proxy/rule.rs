@@ -176,19 +176,19 @@ impl Rule {
         self.fired_times(1, FIRE_TIMEOUT).await;
     }
 
-    /// Waits until the fault has fired `times` times, for at most `limit` of real time.
+    /// Waits until the fault has fired `times` times, for at most `timeout` of real time.
     ///
     /// # Panics
     ///
     /// If it has not by then.
-    pub async fn fired_times(&self, times: u64, limit: Duration) {
+    pub async fn fired_times(&self, times: u64, timeout: Duration) {
         let mut fired = self.state.fired.subscribe();
-        let reached = real_time::timeout(limit, fired.wait_for(|count| *count >= times))
+        let reached = real_time::timeout(timeout, fired.wait_for(|count| *count >= times))
             .await
             .is_ok();
         assert!(
             reached,
-            "waited {limit:?} for {:?} on {:?} to fire {times} times; it fired {} times, matched {}",
+            "waited {timeout:?} for {:?} on {:?} to fire {times} times; it fired {} times, matched {}",
             self.state.fault,
             self.state.matcher,
             self.times_fired(),

@@ -63,8 +63,8 @@ impl GroupBuilder {
     ///
     /// It spaces out repeated failovers. After this time, sentinels also point a [proxied](Self::proxied_links) replica
     /// directly at the master.
-    pub fn failover_timeout(mut self, limit: Duration) -> Self {
-        self.failover_timeout = limit;
+    pub fn failover_timeout(mut self, timeout: Duration) -> Self {
+        self.failover_timeout = timeout;
         self
     }
 

@@ -19,12 +19,12 @@ use crate::{Matcher, Proxy, RedisServer, real_time, wait_until};
 /// The name by which sentinels know the master.
 pub const MASTER_NAME: &str = "the-master";
 
-/// Time limit for a change in the group.
+/// Timeout for a change in the group.
 ///
 /// A failover takes two seconds, but a failed one is retried only after twice the failover timeout.
 const LONG_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Time limit for one query to one server.
+/// Timeout for one query to one server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A master, its replicas and their sentinels. Dropping it kills them all.

@@ -12,7 +12,7 @@ use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, IntoConnectionIn
 use super::RedisServer;
 use crate::real_time;
 
-/// Time limit for one query.
+/// Timeout for one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The server's counters for one command.
@@ -66,7 +66,7 @@ impl ConnectedClient {
 impl RedisServer {
     /// A new connection for commands, on the runtime of the caller.
     ///
-    /// It has no response limit of its own: with tokio's clock paused that limit would pass at once. Put
+    /// It has no response timeout of its own: with tokio's clock paused that timeout would expire at once. Put
     /// [`real_time::timeout`] around calls that may hang.
     ///
     /// # Panics

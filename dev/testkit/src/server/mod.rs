@@ -28,7 +28,7 @@ pub(crate) use wall_clock::has_c_compiler;
 use crate::signal;
 use crate::watchdog::Watchdog;
 
-/// Time limit for a graceful shutdown.
+/// Timeout for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The server's process while there is one.

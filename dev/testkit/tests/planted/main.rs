@@ -11,7 +11,7 @@ use std::{io, thread};
 use lockkeeper_testkit::lanes::{self, main};
 use lockkeeper_testkit::{RedisServer, block_until, skip};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 static HAS_READ_AN_ORDER: AtomicBool = AtomicBool::new(false);
 static COMPANION_RUNS: AtomicBool = AtomicBool::new(false);
@@ -77,7 +77,7 @@ async fn obeys(_lane: &str) {
 fn companion() {
     COMPANION_RUNS.store(true, Ordering::SeqCst);
     println!("\ncompanion started");
-    block_until("the first order", LIMIT, || HAS_READ_AN_ORDER.load(Ordering::SeqCst));
+    block_until("the first order", TIMEOUT, || HAS_READ_AN_ORDER.load(Ordering::SeqCst));
     // untimed: a later end only delays the second attempt
     thread::sleep(Duration::from_millis(200));
     COMPANION_RUNS.store(false, Ordering::SeqCst);

@@ -83,7 +83,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
 }
 
 #[test]
-fn impossible_events_are_refused_and_a_truncated_line_is_skipped() {
+fn impossible_events_are_rejected_and_a_truncated_line_is_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a");
     let recorder = Recorder::open(&file, "a").unwrap();

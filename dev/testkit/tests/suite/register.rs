@@ -1,4 +1,4 @@
-//! The resource behind the lock, in this process and for several.
+//! Tests the register, the value that a lock protects, within one process and shared between several.
 
 use std::sync::Barrier;
 use std::time::Duration;

@@ -57,7 +57,7 @@ async fn a_failover_can_be_forced() {
 }
 
 #[test(stores)]
-async fn a_cut_link_lets_nothing_through_until_it_is_mended() {
+async fn a_cut_link_lets_nothing_through_until_it_is_restored() {
     let group = ReplicatedGroup::builder().sentinels(0).proxied_links().start().await;
     set(&group, 0, "before").await;
     wait_until("the copy", SOON, async || has(&group, 1, "before").await).await;

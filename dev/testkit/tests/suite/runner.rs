@@ -1,4 +1,4 @@
-//! The runner from outside, on the tests of `tests/planted`.
+//! Tests the test runner from outside, by running the test program `tests/planted` and reading its output.
 
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{Process, real_time};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than the shortest gap that counts as a stall.
 const STALL: Duration = Duration::from_millis(300);
 
@@ -102,7 +102,7 @@ fn each_listed_name_runs_its_row_and_the_name_of_a_case_runs_all() {
 }
 
 #[test]
-fn a_run_that_cannot_run_its_test_is_refused() {
+fn a_run_that_cannot_run_its_test_is_rejected() {
     expect(2, "--exact numbered::3");
     expect(2, "NEXTEST=1 --exact nonsense");
     expect(2, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
@@ -114,7 +114,7 @@ fn a_test_with_the_attribute_of_tokio_runs() {
 }
 
 #[test]
-fn an_unknown_lane_or_slice_is_refused() {
+fn an_unknown_lane_or_slice_is_rejected() {
     for variable in ["LANES=modle", "LANES=", "SLICE=0/3", "SLICE=4/3", "SLICE=2"] {
         assert_eq!(expect(2, &format!("LOCKKEEPER_{variable} numbered")), "");
     }
@@ -164,13 +164,13 @@ fn the_slowest_tests_are_printed_in_order() {
 #[derive(Debug, PartialEq)]
 struct Fate {
     attempts: usize,
-    voids: usize,
+    inconclusive: usize,
     has_passed: bool,
 }
 
 const RED_AT_ONCE: Fate = Fate {
     attempts: 1,
-    voids: 0,
+    inconclusive: 0,
     has_passed: false,
 };
 
@@ -179,14 +179,14 @@ const RED_AT_ONCE: Fate = Fate {
 /// In the lane `wire` a companion runs beside the first attempt, and must have ended before the second.
 async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
     let mut program = Process::from_command(planted(&format!("LOCKKEEPER_LANES={lane} obeys companion"))).unwrap();
-    let (mut attempts, mut answered, mut voids, mut lacks_companion) = (0, 0, 0, lane == "wire");
+    let (mut attempts, mut answered, mut inconclusive, mut lacks_companion) = (0, 0, 0, lane == "wire");
     loop {
-        let line = match program.next_line(LIMIT).await {
+        let line = match program.next_line(TIMEOUT).await {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
             line => line.unwrap(),
         };
         lacks_companion &= line != "companion started";
-        voids += usize::from(line.contains(&format!("void: obeys::{lane} failed during a stall of ")));
+        inconclusive += usize::from(line.contains(&format!("inconclusive: obeys::{lane} failed during a stall of ")));
         if let Some(company) = line.strip_prefix("attempt ") {
             attempts += 1;
             assert!(
@@ -206,27 +206,27 @@ async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
     }
     Fate {
         attempts,
-        voids,
-        has_passed: program.wait(LIMIT).await.unwrap().success(),
+        inconclusive,
+        has_passed: program.wait(TIMEOUT).await.unwrap().success(),
     }
 }
 
 #[test(model = ["timed out: no reply", "called `Result::unwrap()` on an `Err` value: Elapsed(())"])]
-async fn a_timeout_during_a_stall_is_void_and_runs_once_more_alone(message: &str) {
+async fn a_timeout_during_a_stall_is_inconclusive_and_runs_once_more_alone(message: &str) {
     let fate = fate("wire", true, [&format!("test: {message}"), "pass"]).await;
-    assert_eq!((fate.attempts, fate.voids, fate.has_passed), (2, 1, true));
+    assert_eq!((fate.attempts, fate.inconclusive, fate.has_passed), (2, 1, true));
 }
 
 #[test]
 async fn a_second_failure_is_red_even_during_a_stall() {
     let fate = fate("wire", true, ["test: timed out: no reply"; 2]).await;
-    assert_eq!((fate.attempts, fate.voids, fate.has_passed), (2, 1, false));
+    assert_eq!((fate.attempts, fate.inconclusive, fate.has_passed), (2, 1, false));
 }
 
 #[test]
 async fn a_pass_during_a_stall_counts() {
     let fate = fate("wire", true, ["pass"; 2]).await;
-    assert_eq!((fate.attempts, fate.voids, fate.has_passed), (1, 0, true));
+    assert_eq!((fate.attempts, fate.inconclusive, fate.has_passed), (1, 0, true));
 }
 
 #[test]
@@ -237,11 +237,11 @@ async fn a_failure_without_a_stall_is_red() {
             return;
         }
     }
-    panic!("each failure was void");
+    panic!("each failure was inconclusive");
 }
 
 #[test]
-async fn a_failure_in_the_model_lane_is_never_void() {
+async fn a_failure_in_the_model_lane_is_never_inconclusive() {
     assert_eq!(
         fate("model", true, ["test: timed out: no reply", "pass"]).await,
         RED_AT_ONCE
@@ -249,6 +249,6 @@ async fn a_failure_in_the_model_lane_is_never_void() {
 }
 
 #[test(model = ["test: 7 != 8", "test: oversold, and timed out: twice", "thread: 7 != 8", "task: 7 != 8"])]
-async fn a_failure_without_the_mark_of_a_timeout_is_never_void(order: &str) {
+async fn a_failure_without_the_mark_of_a_timeout_is_never_inconclusive(order: &str) {
     assert_eq!(fate("wire", true, [order, "pass"]).await, RED_AT_ONCE);
 }

@@ -191,11 +191,11 @@ fn a_start_that_fails_says_why() {
         .try_start()
         .unwrap_err();
     assert!(missing.to_string().contains("install Redis"), "{missing}");
-    let refused = RedisServer::builder()
+    let rejected = RedisServer::builder()
         .config("no-such-option", "1")
         .try_start()
         .unwrap_err();
-    assert!(refused.to_string().contains("no-such-option"), "{refused}");
+    assert!(rejected.to_string().contains("no-such-option"), "{rejected}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Waiting by real time.
+//! Tests the waits and timeouts that count real time.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +58,7 @@ fn a_blocking_wait_returns_the_state_or_reports_the_last_one() {
 }
 
 #[test]
-fn a_check_that_hangs_counts_against_the_limit() {
+fn a_check_that_hangs_counts_against_the_timeout() {
     let text = failure(async {
         wait_until("an answer", Duration::from_millis(20), async || {
             std::future::pending::<bool>().await
@@ -69,7 +69,7 @@ fn a_check_that_hangs_counts_against_the_limit() {
 }
 
 #[test(paused)]
-async fn real_limits_hold_and_sleeps_end_in_order() {
+async fn real_timeouts_hold_and_sleeps_end_in_order() {
     let start = Instant::now();
     assert!(
         timeout(Duration::from_millis(20), std::future::pending::<()>())

@@ -1,4 +1,4 @@
-//! The handlers.
+//! The service's HTTP handlers.
 
 pub(crate) mod coupon;
 pub(crate) mod health;

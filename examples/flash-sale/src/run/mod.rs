@@ -1,4 +1,6 @@
-//! Load runs, which the page starts and watches. A run tries strategies in sequence, over real HTTP.
+//! Load tests, called *runs*, which the web page starts and watches.
+//!
+//! A run sends purchases over real HTTP, for one strategy after another.
 //!
 //! A run holds a mutex, so only one is active among all instances that share the lock server.
 

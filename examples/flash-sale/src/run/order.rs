@@ -30,21 +30,21 @@ pub(crate) struct RunOrder {
 impl RunOrder {
     /// Validates the parameters.
     pub(super) fn check(&self) -> Result<(), Problem> {
-        let refuse = |detail: String| Err(Problem::new(Kind::BadRequest, detail));
+        let reject = |detail: String| Err(Problem::new(Kind::BadRequest, detail));
         if !(1..=MAX_TICKETS).contains(&self.stock) {
-            return refuse(format!("stock must be from 1 to {MAX_TICKETS}"));
+            return reject(format!("stock must be from 1 to {MAX_TICKETS}"));
         }
         if !(1..=MAX_REQUESTS).contains(&self.requests) {
-            return refuse(format!("requests must be from 1 to {MAX_REQUESTS}"));
+            return reject(format!("requests must be from 1 to {MAX_REQUESTS}"));
         }
         if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
-            return refuse(format!("concurrency must be from 1 to {MAX_CONCURRENCY}"));
+            return reject(format!("concurrency must be from 1 to {MAX_CONCURRENCY}"));
         }
         let mut once = self.strategies.clone();
         once.sort_unstable();
         once.dedup();
         if once.is_empty() || once.len() != self.strategies.len() {
-            return refuse("strategies must not be empty or contain duplicates".to_owned());
+            return reject("strategies must not be empty or contain duplicates".to_owned());
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! One buyer at a time, under a mutex of any kind.
+//! Sells to one buyer at a time, under a mutex of any kind.
 
 use super::{Outcome, Purchase, SaleError};
 use lockkeeper::Mutex;

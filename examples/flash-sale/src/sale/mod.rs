@@ -133,10 +133,10 @@ impl Purchase {
     ///
     /// [`Mutex::max_hold`] would do the same, but rules out local hand-offs.
     async fn with_timeout<T>(&self, work: impl Future<Output = Result<T, SaleError>>) -> Result<T, SaleError> {
-        let limit = self.shop.rules.max_hold;
-        match tokio::time::timeout(limit, work).await {
+        let max_hold = self.shop.rules.max_hold;
+        match tokio::time::timeout(max_hold, work).await {
             Ok(done) => done,
-            Err(_) => Err(SaleError::MaxHoldExceeded(limit)),
+            Err(_) => Err(SaleError::MaxHoldExceeded(max_hold)),
         }
     }
 

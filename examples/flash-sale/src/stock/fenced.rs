@@ -1,4 +1,6 @@
-//! A purchase in one transaction on PostgreSQL, which `lockkeeper.fence` orders by its token.
+//! Makes a purchase in one transaction on PostgreSQL.
+//!
+//! The SQL function `lockkeeper.fence` checks the buyer's fencing token, and fails the transaction if it is stale.
 
 use super::row::{read, record};
 use super::{Condition, Dialect, Sale, Snapshot, Stock, StockError};

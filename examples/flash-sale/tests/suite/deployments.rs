@@ -116,8 +116,8 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let service = start(|arguments| arguments.stores = on_redis(&url)).await;
     let at = service.address();
     restock(at, 10).await;
-    let refused = ["read-write", "fair", "semaphore"];
-    for strategy in refused {
+    let unsupported = ["read-write", "fair", "semaphore"];
+    for strategy in unsupported {
         let answer = buy(at, strategy).await;
         answer.is_problem(422, "strategy-unsupported");
         assert_eq!(answer.retry_after, None, "it will be no different later");
@@ -135,7 +135,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
     assert_eq!(
         (&view["state"], &view["unsupported"]),
-        (&json!("idle"), &json!(refused))
+        (&json!("idle"), &json!(unsupported))
     );
     let books = service.stock().books(TICKET).await.expect("the books");
     assert_eq!((books.sold, books.left), (0, 10), "nothing of it was sold");

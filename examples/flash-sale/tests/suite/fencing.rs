@@ -1,4 +1,4 @@
-//! A holder that is frozen while it loses its lock, and its late write.
+//! Freezes a holder until it has lost its lock, and tests what happens to its late write.
 
 use crate::stage::{Answer, SOON, ask, buy, metrics_of, start_process};
 use flash_sale::sale::TICKET;
@@ -95,8 +95,8 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
 async fn resume_in_a_transaction(server: &PostgresServer, locks: &str, unlock_by_force: bool) -> Answer {
     let database = server.url();
     let lease = if unlock_by_force { "--lease=10m" } else { "--lease=4s" };
-    let patient = [lease, "--wait=1m", "--max-hold=10m", "--request-timeout=10m"];
-    let shared = [&["--locks", locks, "--database", &database, "--stock=1"], &patient[..]].concat();
+    let timeouts = [lease, "--wait=1m", "--max-hold=10m", "--request-timeout=10m"];
+    let shared = [&["--locks", locks, "--database", &database, "--stock=1"], &timeouts[..]].concat();
     let (slow, slow_at) = start_process(&[&shared[..], &["--think=3s"]].concat()).await;
     let (_quick, quick_at) = start_process(&shared).await;
 

@@ -78,7 +78,7 @@ async fn a_second_signal_ends_the_grace() {
 fn invalid_settings_fail_at_startup() {
     let database = format!("postgres://shop@{}/shop", lockkeeper_testkit::free_address());
     for (option, value, reason) in [
-        // untimed: the lease is refused
+        // untimed: the lease is rejected
         ("--lease", "1ms", "lease"),
         ("--database", database.as_str(), "refused"),
         ("--locks", "redis://127.0.0.1:1", "refused"),

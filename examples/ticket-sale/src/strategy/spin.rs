@@ -49,9 +49,9 @@ pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purcha
     Ok(PurchaseOutcome::GaveUp)
 }
 
-/// Acquires the lock and returns its deadline, or `None` if it stayed busy until `limit`.
-async fn lock<S: Stock>(stock: &S, value: &str, limit: Instant) -> Result<Option<Instant>, SaleError> {
-    while Instant::now() < limit {
+/// Acquires the lock and returns its deadline, or `None` if it stayed busy until `give_up_at`.
+async fn lock<S: Stock>(stock: &S, value: &str, give_up_at: Instant) -> Result<Option<Instant>, SaleError> {
+    while Instant::now() < give_up_at {
         let sent = Instant::now();
         // A grant is useless if its reply arrives after the deadline, as it may after an outage.
         let until = sent + KEY_TTL - MARGIN;

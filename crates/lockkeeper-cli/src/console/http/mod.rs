@@ -1,4 +1,4 @@
-//! The HTTP/1 server, with limits on the number of connections and on slow clients.
+//! The console's HTTP/1 server. It limits the number of connections, and disconnects slow clients.
 
 mod hosts;
 mod peers;
@@ -41,7 +41,7 @@ pub(super) struct Limits {
     pub(super) connections: usize,
     /// Maximum number of open connections per client address, loopback included. Further connections are closed.
     pub(super) connections_of_one_peer: usize,
-    /// Timeout for receiving the head of a request. It also limits how long a connection may be idle.
+    /// Timeout for receiving the head of a request. It also applies to the TLS handshake, and to an idle connection.
     pub(super) reading: Duration,
     /// Timeout for a write that makes no progress because the client does not read.
     pub(super) writing: Duration,

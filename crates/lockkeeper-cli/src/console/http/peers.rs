@@ -1,4 +1,4 @@
-//! Counts open connections per client address.
+//! Counts the console's open connections per client address, so that one client cannot take all of them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};

@@ -1,4 +1,8 @@
-//! Job control: the supervisor and the command are suspended and resumed as one job of the shell.
+//! Job control: makes Ctrl-Z, `fg` and `bg` work as if the shell had started the command directly.
+//!
+//! The shell knows only the supervisor, but Ctrl-Z stops the command, which has the terminal. So the supervisor then
+//! stops itself too, and continues the command when the shell continues the supervisor. In this file, *stopped* means
+//! suspended by a signal, not terminated.
 
 use super::{EventLoop, wait};
 use crate::supervisor::hold::Hold;
@@ -8,7 +12,9 @@ use rustix::process::WaitIdOptions;
 use std::io;
 
 impl<H: Hold> EventLoop<'_, H> {
-    /// Handles the stops of the main process, or after its exit those of the rest of its group.
+    /// Checks whether the command was stopped or continued, and handles each stop.
+    ///
+    /// This watches the main process, or after its exit the other members of its group.
     pub(super) fn follow_stops(&mut self) -> io::Result<()> {
         let changes = WaitIdOptions::STOPPED | WaitIdOptions::CONTINUED | WaitIdOptions::NOHANG;
         let supervised = self.reaped.map_or(self.launch.leader(), |_| self.launch.members());
@@ -34,6 +40,7 @@ impl<H: Hold> EventLoop<'_, H> {
         let Some(terminal) = &mut self.terminal else {
             return Ok(());
         };
+        // The kernel sends these two signals to a process that uses the terminal from the background.
         let asks_for_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
         if asks_for_terminal {
             terminal.want();
@@ -50,7 +57,8 @@ impl<H: Hold> EventLoop<'_, H> {
         if self.supervisor.signals.stop_ourselves()? {
             self.resume()
         } else {
-            // No shell would continue the supervisor. Ignore Ctrl-Z, as the kernel does in this case.
+            // The kernel ignored the supervisor's stop, because no shell would continue it. So undo a Ctrl-Z for the
+            // command too.
             if signal == Signal::SIGTSTP {
                 self.resume()?;
             }
@@ -58,7 +66,9 @@ impl<H: Hold> EventLoop<'_, H> {
         }
     }
 
-    /// Handles SIGCONT. Checks the lock before it continues the command, because renewal was stopped too.
+    /// Continues the command after the supervisor got SIGCONT, unless the lock is lost.
+    ///
+    /// The lock was not renewed while the supervisor was stopped, so it may have expired.
     pub(super) fn resume(&mut self) -> io::Result<()> {
         self.follow_hold()?;
         if !self.lost {

@@ -1,4 +1,8 @@
-//! The supervisor's event loop, from the start of the command to the end of its last process.
+//! The supervisor's event loop, which runs from the start of the command to the end of its last process.
+//!
+//! The loop sleeps until a signal arrives, a timer fires, or the holder thread reports a lost lock. It forwards signals
+//! to the command, keeps the guardian's deadline up to date, and stops the command if the lock is lost. The *main
+//! process* is the one that executes the command. When it has exited, the loop deals with any descendants that remain.
 
 mod job_control;
 
@@ -25,13 +29,13 @@ use std::time::Duration;
 /// The signals that ask a program to terminate.
 const TERMINATING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
 
-/// How long the wait for the descendants of the main process lasts before it is reported.
+/// How long the supervisor waits for the descendants of an exited main process before it tells the user why.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// The time between SIGTERM and SIGKILL for the descendants of a main process that has ended by itself.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// How often SIGKILL is repeated. A process that was forked during one round survives until the next.
+/// How often SIGKILL is sent again. A process that was forked during one round survives until the next.
 const KILL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running command and the state of its supervision.
@@ -42,16 +46,19 @@ pub(super) struct EventLoop<'a, H> {
     launch: Launch,
     strangers: Strangers,
     hold: &'a H,
+    /// Whether the command is currently suspended, as by Ctrl-Z.
     stopped: bool,
     /// The processes that were stopped together with the supervisor.
     suspended: Vec<Process>,
+    /// Whether the lock was lost, so that the command is being terminated.
     lost: bool,
-    /// Whether a process that runs on without the lock was reported.
+    /// Whether the user has been warned of a process that keeps running without the lock.
     reported: bool,
+    /// Whether the supervisor has received a terminating signal, and forwarded it.
     asked_to_end: bool,
     /// The status of the main process, once it has been reaped.
     reaped: Option<WaitIdStatus>,
-    /// When the wait for its descendants is reported.
+    /// When to tell the user that the supervisor is waiting for the main process's descendants.
     explain_at: Option<Moment>,
     /// When all processes next get SIGKILL.
     kill_at: Option<Moment>,
@@ -79,7 +86,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
 
     pub(super) fn run(mut self, environment: &[(OsString, OsString)], daemons: Daemons) -> io::Result<CommandEnd> {
         let watched = self.watch(environment, daemons);
-        // The command must not run unsupervised.
+        // If supervision has failed, kill the command, because it must not run unsupervised.
         while watched.is_err() && !self.descendants().have_ended() {
             self.descendants().signal(Signal::SIGKILL);
             std::thread::sleep(KILL_INTERVAL);
@@ -89,6 +96,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         watched.and(ended)
     }
 
+    /// Starts the command, and supervises it until the lock may be released.
     fn watch(&mut self, environment: &[(OsString, OsString)], daemons: Daemons) -> io::Result<()> {
         self.follow_hold()?;
         self.lend_terminal();
@@ -104,7 +112,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         self.supervise_until(|this| Ok(this.descendants().have_ended()))
     }
 
-    /// Forwards signals and follows the hold until `is_done`.
+    /// Forwards signals and monitors the lock until `is_done` returns `true`.
     fn supervise_until(&mut self, is_done: fn(&Self) -> io::Result<bool>) -> io::Result<()> {
         let Supervisor {
             signals, waker, alarm, ..
@@ -116,8 +124,9 @@ impl<'a, H: Hold> EventLoop<'a, H> {
             if let Some(signal) = signal {
                 self.handle_signal(signal)?;
             }
-            // Orphans can cause SIGCHLD without a pause, so nothing below waits for the signals to run out. That misses
-            // no stop signal, because the kernel delivers those first.
+            // Handle only one signal in each round. Exiting orphans can cause an endless stream of SIGCHLD, so waiting
+            // until no signal is pending could delay the check of the lock forever. Returning after a SIGCHLD misses no
+            // terminating signal, because the kernel delivers those first.
             waker.clear();
             self.follow_hold()?;
             if is_done && matches!(signal, None | Some(Signal::SIGCHLD)) {
@@ -138,13 +147,13 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
         self.explain_at = Some(now.after(EXPLAIN_AFTER));
         if self.asked_to_end {
-            // They have got the signal already, and may take as long as they need.
+            // The remaining processes have already got the user's signal, and may take as long as they need.
             return;
         }
         let has_terminal = self.terminal.as_ref().is_some_and(Terminal::is_lent);
         if let Some(signal) = self.keyboard_signal().filter(|_| has_terminal) {
             self.reclaim_unused_terminal();
-            // The terminal has sent the user's request only to the command's group.
+            // The terminal has sent the signal of Ctrl-C or Ctrl-\ only to the command's group. Send it to the rest.
             let processes = self.descendants().list();
             let outside = processes.iter().filter(|process| process.group != self.group());
             outside.for_each(|process| process.signal(signal));
@@ -154,13 +163,16 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
-    /// Queries the hold, does what is due, and sets the timer.
+    /// Checks the lock, and acts on the result.
+    ///
+    /// While the lock is held, this updates the guardian's deadline. Once it is lost, this begins to stop the command.
+    /// It also sends SIGKILL or explains the wait if that is due, and sets the timer for the next check.
     fn follow_hold(&mut self) -> io::Result<()> {
         let (now, mut check_at) = (Moment::now(), None);
         if !self.lost {
             match self.hold.status() {
                 HoldStatus::Held { stop_at, kill_at } if now < stop_at => {
-                    self.guardian.limit(kill_at);
+                    self.guardian.set_deadline(kill_at);
                     check_at = Some(next_check(now, stop_at));
                 }
                 HoldStatus::Held { kill_at, .. } | HoldStatus::Lost { kill_at } => self.begin_stopping(kill_at),
@@ -181,7 +193,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
     /// Stops the command because the hold was lost.
     fn begin_stopping(&mut self, kill_at: Moment) {
         (self.lost, self.explain_at) = (true, None);
-        self.guardian.limit(kill_at);
+        self.guardian.set_deadline(kill_at);
         self.kill_by(kill_at);
         let processes = self.descendants().signal(Signal::SIGTERM);
         self.continue_stopped(&processes);
@@ -220,7 +232,9 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
-    /// Forwards a signal whose meaning is up to the command. Its other descendants might die of it.
+    /// Forwards a signal whose meaning is up to the command, such as SIGUSR1.
+    ///
+    /// Only the command's group gets it. Descendants in other groups may not expect the signal, and would die of it.
     fn forward_to_group(&self, signal: Signal) {
         self.signal_group(signal);
         if signal != Signal::SIGWINCH {
@@ -234,7 +248,10 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
-    /// Continues stopped processes, so that they handle their stop signal. After `kill_at` they must not run again.
+    /// Continues the suspended ones among `processes`, so that they can handle the terminating signal that they were
+    /// sent.
+    ///
+    /// After `kill_at` they stay suspended, because they must not run again.
     fn continue_stopped(&mut self, processes: &[Process]) {
         if self.kill_at.is_none_or(|due| Moment::now() < due) {
             let stopped = processes.iter().rev().filter(|process| process.is_stopped());
@@ -263,7 +280,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
-    /// Says why the CLI has outlived the main process.
+    /// Tells the user why the CLI is still running although the main process has exited.
     fn explain_wait(&self) {
         let processes = self.descendants().list();
         let running = named(processes.iter().filter(|process| !process.is_zombie()));
@@ -273,6 +290,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         ));
     }
 
+    /// Handles SIGCHLD: restarts a dead guardian, reaps exited orphans, and checks whether the command was suspended.
     fn check_children(&mut self) -> io::Result<()> {
         if self.guardian.id().is_some() && !self.guardian.check()? {
             print_error(
@@ -284,7 +302,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         self.follow_stops()
     }
 
-    /// Whether the main process has exited. It stays a zombie.
+    /// Whether the main process has exited. This does not reap the process, so its id cannot be reused yet.
     fn has_exited(&self) -> io::Result<bool> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         Ok(wait(self.launch.leader(), options)?.is_some())
@@ -327,7 +345,9 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         self.launch.identity().id
     }
 
-    /// Whether an unreaped child of the supervisor keeps the id of the command's group from being reused.
+    /// Whether the id of the command's group is certain to still mean that group.
+    ///
+    /// The kernel cannot reuse the id while the group has a member that the supervisor has not reaped.
     fn has_group(&self) -> bool {
         self.reaped.is_none() || self.descendants().groups().contains(&self.group())
     }

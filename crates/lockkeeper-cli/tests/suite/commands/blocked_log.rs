@@ -1,4 +1,4 @@
-//! Standard error is a full pipe, as when the reader of the log has stalled.
+//! Tests the CLI when its standard error is a full pipe, as happens when the reader of its log has stalled.
 
 use std::io::{PipeReader, Write, pipe};
 

@@ -26,7 +26,7 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
         !runtime.block_on(server.pubsub_channels()).is_empty()
     });
     assert!(!second.has_started(), "two holders");
-    // The signal is forwarded to the command, and the program exits with the command.
+    // The signal is forwarded to the command, and the CLI exits with the command.
     first.signal(Signal::SIGTERM);
     assert_eq!(first.ended().0.code(), Some(143));
     let second = second.started();
@@ -68,7 +68,7 @@ fn the_command_runs_again_at_the_next_term() {
         status = program.0.try_wait().unwrap();
         status.is_some()
     });
-    // Between terms the signal ends the program. During a term it goes to the command.
+    // Between terms the signal ends the CLI. During a term it goes to the command.
     let ended = status.unwrap().code();
     assert!(ended == Some(143) || ended == Some(3), "{status:?}");
     let terms: Vec<u64> = lines().iter().map(|line| line.parse().unwrap()).collect();

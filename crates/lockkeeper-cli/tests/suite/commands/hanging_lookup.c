@@ -1,4 +1,4 @@
-// Preloaded into the program: the first name lookup works, and each later one hangs for 20 seconds.
+// Preloaded into the CLI: the first name lookup works, and each later one hangs for 20 seconds.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <netdb.h>

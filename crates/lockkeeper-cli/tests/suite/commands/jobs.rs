@@ -1,4 +1,5 @@
-//! `run --once-per` on Redis. `consensus/jobs.rs` has the events of a deployment, on every store.
+//! Tests `run --once-per` on Redis. `consensus/jobs.rs` tests it on every store, under the events that a deployment
+//! causes.
 
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -27,7 +28,7 @@ fn result(output: &Output) -> (i32, String) {
 }
 
 #[test(wire = ["redisson", "plain"])]
-fn a_job_is_repeated_until_it_succeeds_and_then_skipped_in_silence(layout: &str) {
+fn a_job_is_retried_until_it_succeeds_and_then_skipped_in_silence(layout: &str) {
     let server = RedisServer::start();
     let call = |script| result(&call(&server, &["--layout", layout], script));
     assert_eq!(call("exit 3"), (3, String::new()));
@@ -77,7 +78,7 @@ async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
 }
 
 #[test(wire)]
-fn at_most_once_does_not_repeat_a_failed_run() {
+fn at_most_once_does_not_retry_a_failed_run() {
     let server = RedisServer::start();
     assert_eq!(code(&call(&server, &["--at-most-once"], "exit 3")), 3);
     assert_eq!(
@@ -128,7 +129,7 @@ async fn a_stop_signal_ends_the_wait_for_the_record() {
     );
 }
 
-/// Cron would mail any output. The library's simulation checks the limits of the retries.
+/// Cron would mail any output. The library's simulation checks how long the retries go on.
 #[test(wire)]
 fn a_job_outlasts_a_short_outage_in_silence() {
     let server = RedisServer::start();

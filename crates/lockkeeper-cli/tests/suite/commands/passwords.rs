@@ -1,4 +1,4 @@
-//! A password that changes on the server before it changes in its file.
+//! Tests the CLI while a password is rotated: the server has the new password before the password file does.
 
 use lockkeeper_testkit::RedisServer;
 use redis::cmd;

@@ -137,12 +137,12 @@ fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     let (status, text) = holder.ended();
     server.thaw();
     assert_eq!(status.code(), Some(79), "{text}");
-    // The program does not spend its five-second release timeout on a lock that has expired.
+    // The CLI does not spend its five-second release timeout on a lock that has expired.
     assert_in_time!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
 }
 
 #[test(wire)]
-fn a_killed_program_leaves_neither_child_nor_grandchild() {
+fn a_killed_cli_leaves_neither_child_nor_grandchild() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
     let script = format!(
@@ -175,24 +175,24 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     assert_eq!(code(&given_up), 69, "{given_up:?}");
     assert!(started.elapsed() >= Duration::from_millis(1_200), "{given_up:?}");
     for (command, options) in [("run", &[][..]), ("run", &["--wait", "20s"]), ("elect", &[])] {
-        let patient = Background::start_as(&server, command, options, &["job"]);
-        until("a first refusal", || patient.errors().contains("retrying"));
+        let waiter = Background::start_as(&server, command, options, &["job"]);
+        until("a first failure", || waiter.errors().contains("retrying"));
         server.restart_empty();
-        let patient = patient.started();
-        let printed = patient.errors();
+        let waiter = waiter.started();
+        let printed = waiter.errors();
         assert_eq!(printed.matches("retrying").count(), 1, "printed once: {printed}");
-        patient.finish_command();
+        waiter.finish_command();
         if command == "elect" {
-            patient.signal(Signal::SIGTERM);
-            patient.ended();
+            waiter.signal(Signal::SIGTERM);
+            waiter.ended();
         } else {
-            assert_eq!(patient.ended().0.code(), Some(0));
+            assert_eq!(waiter.ended().0.code(), Some(0));
         }
         server.stop();
     }
     // Only a signal ends a candidate's wait.
     let standby = Background::start_as(&server, "elect", &[], &["job"]);
-    until("a first refusal", || standby.errors().contains("retrying"));
+    until("a first failure", || standby.errors().contains("retrying"));
     standby.signal(Signal::SIGTERM);
     assert_eq!(standby.ended().0.code(), Some(143));
 }

@@ -60,7 +60,7 @@ fn several_names_are_taken_together() {
 fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
     let server = RedisServer::start();
     let all = ["x", "y", "z"];
-    // If any one name is busy, the others are released before the program exits.
+    // If any one name is busy, the others are released before the CLI exits.
     for busy in all {
         let holder = Background::start(&server, against(kind), busy).started();
         assert_busy(&try_run(&server, kind, &all));

@@ -70,7 +70,7 @@ fn show_reports_objects_without_holders() {
 }
 
 #[test(wire)]
-fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
+fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
     let server = RedisServer::start();
     let permit = ["--as", "permit", "--permits", "2"];
     let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").started());

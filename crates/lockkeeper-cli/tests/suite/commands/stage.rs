@@ -1,4 +1,4 @@
-//! Fixtures that run the program against a real server, in the foreground or in the background.
+//! Fixtures that run the CLI against a real server, in the foreground or in the background.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -40,7 +40,7 @@ pub(crate) fn assert_ran(output: &Output) {
     assert_eq!(code(output), 0, "{output:?}");
 }
 
-/// Checks that a run was refused, and returns its standard error.
+/// Checks that a run found the lock busy, and returns its standard error.
 #[track_caller]
 pub(crate) fn assert_busy(output: &Output) -> String {
     assert_ne!(code(output), 0, "two holders: {output:?}");
@@ -82,7 +82,7 @@ pub(crate) fn side_by_side<T: Send>(cases: impl IntoIterator<Item = T>, test: im
     });
 }
 
-/// A program in the background, killed if its test fails.
+/// A CLI process in the background, killed if its test fails.
 pub(crate) struct Program(pub(crate) Child);
 
 impl Drop for Program {
@@ -92,7 +92,7 @@ impl Drop for Program {
     }
 }
 
-/// The program in the background. Its command runs until the test creates a file.
+/// The CLI in the background. Its command runs until the test creates a file.
 pub(crate) struct Background {
     child: Child,
     folder: tempfile::TempDir,
@@ -140,7 +140,7 @@ impl Background {
         nix::sys::signal::kill(pid, signal).unwrap();
     }
 
-    /// The ids of the program's helper processes.
+    /// The ids of the CLI's helper processes.
     pub(crate) fn children(&self) -> Vec<i32> {
         let listed = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap();
         listed.split_whitespace().map(|pid| pid.parse().unwrap()).collect()
@@ -152,7 +152,7 @@ impl Background {
     }
 
     pub(crate) fn ended(mut self) -> (ExitStatus, String) {
-        until("the program ended", || self.child.try_wait().unwrap().is_some());
+        until("the CLI ended", || self.child.try_wait().unwrap().is_some());
         (self.child.wait().unwrap(), self.errors())
     }
 }

@@ -1,4 +1,4 @@
-//! `doctor`. Its trials have time limits of their own, so a slow machine changes its verdict.
+//! Tests the command `doctor`. Its trial locks have timeouts of their own, so a slow machine can change its verdict.
 
 use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};

@@ -1,4 +1,5 @@
-//! `show`, `ls`, `watch`, `unlock` and the console, with the holders of other libraries.
+//! Tests `show`, `ls`, `watch`, `unlock` and the console on the stores with sessions, including locks that other
+//! libraries hold.
 
 use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};

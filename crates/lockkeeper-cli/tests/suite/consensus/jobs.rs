@@ -1,4 +1,4 @@
-//! Replicas call one job with `run --once-per`, during the events of a deployment, on every store.
+//! Tests `run --once-per` on every store. Several replicas call one job while the events of a deployment disturb them.
 //!
 //! `LOCKKEEPER_ROUNDS` repeats each event, and `LOCKKEEPER_REPLICAS` sets the size of the crowd.
 

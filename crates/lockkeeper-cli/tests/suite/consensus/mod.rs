@@ -1,4 +1,4 @@
-//! The program on real etcd, ZooKeeper, PostgreSQL and Kubernetes servers.
+//! The CLI on real etcd, ZooKeeper, PostgreSQL and Kubernetes servers.
 
 use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, SessionStore, Store};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! What only PostgreSQL has: roles, the schema, a pooler and standbys.
+//! Tests the CLI with what only PostgreSQL has: roles, the schema, a connection pooler and standbys.
 
 use lockkeeper_testkit::{PgBouncer, Replication, with_parameters};
 
@@ -55,7 +55,7 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
     server.sql("ALTER ROLE postgres PASSWORD 'canary'").await;
     assert_contains(&expect(1, &server.url(), "ls"), "password");
     for url in [server.url().replace('@', ":canary@"), server.url() + "?password=canary"] {
-        // The command prints the program's arguments, and its own environment.
+        // The command prints the CLI's arguments, and its own environment.
         let script = "cat /proc/$PPID/cmdline; env";
         let output = run(
             "",
@@ -105,7 +105,7 @@ async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
 }
 
 #[test(stores, multi_thread)]
-async fn a_variable_that_names_a_server_is_followed_or_refused() {
+async fn a_variable_that_names_a_server_is_followed_or_rejected() {
     let url = with_parameters(&PostgresServer::shared().await.fresh_url(), "connect-timeout=20s");
     let list = |url: &str, variables: &[(&str, &str)]| {
         let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_lockkeeper"));

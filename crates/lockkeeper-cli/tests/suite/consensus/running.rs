@@ -1,4 +1,4 @@
-//! `run` and `elect`, and the end of a session.
+//! Tests `run` and `elect` on the stores with sessions, including what happens when the session ends.
 
 use std::time::Instant;
 

@@ -13,7 +13,7 @@ fn never_reads(authority: &str) -> TcpStream {
     let mut stream = TcpStream::connect(authority).expect("the console listens");
     stream
         .set_write_timeout(Some(Duration::from_millis(100)))
-        .expect("a limit");
+        .expect("a timeout");
     // The write may time out, because the console stops reading requests.
     let _ = stream.write_all(request.repeat(1_000).as_bytes());
     stream
@@ -23,7 +23,7 @@ fn is_answered(authority: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect(authority) else {
         return false;
     };
-    stream.set_read_timeout(Some(Duration::from_secs(2))).expect("a limit");
+    stream.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout");
     let request = format!("GET /api/locks HTTP/1.1\r\nhost: {authority}\r\nconnection: close\r\n\r\n");
     let mut response = String::new();
     stream.write_all(request.as_bytes()).is_ok()

@@ -173,7 +173,7 @@ async fn a_quorum_whole_and_without_one_of_its_masters() {
 /// Another client wrote an object that a quorum does not support. The console lists it, and explains why it cannot
 /// unlock it.
 #[test(stores, multi_thread)]
-async fn an_object_unsupported_on_a_quorum_is_refused_with_the_reason() {
+async fn an_object_unsupported_on_a_quorum_is_rejected_with_the_reason() {
     let (masters, url) = independent_masters(3);
     for master in &masters {
         execute(master, &["HSET", "prices", "mode", "read", JAVA, "1"]).await;

@@ -1,4 +1,4 @@
-//! The program on a Redis that also holds the application's own data.
+//! The CLI on a Redis that also holds the application's own data.
 
 use lockkeeper_testkit::RedisServer;
 
@@ -55,8 +55,8 @@ async fn unlock_removes_only_what_show_calls_a_lock() {
     for name in DATA.map(|words| words[1]) {
         let shown = text(&run(&server.url(), &["show", "--json", name]).stdout);
         assert!(shown.contains(r#""state":"set""#) && !shown.contains(SECRET), "{shown}");
-        let refused = run(&server.url(), &["unlock", "--force", name]);
-        assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+        let rejected = run(&server.url(), &["unlock", "--force", name]);
+        assert_eq!(rejected.status.code(), Some(1), "{rejected:?}");
         assert!(exists(&server, name).await, "{name}");
 
         let shown = text(&run(&server.url(), &["show", "--foreign", name]).stdout);

@@ -91,7 +91,7 @@ async fn changes_are_streamed_and_responses_have_security_headers() {
 
 /// Cross-site requests and DNS rebinding.
 #[test(wire, multi_thread)]
-async fn other_sites_are_refused() {
+async fn other_sites_are_rejected() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--host", "ops.example"]).await;
     for host in ["evil.example", "127.0.0.1.evil.example", "10.1.2.3", ""] {
@@ -158,7 +158,7 @@ async fn the_password_protects_every_path() {
     assert!(!console.errors().contains("canary"));
 }
 
-/// Accepted options lead to the next check, which refuses the short token. So nothing ever listens.
+/// Accepted options lead to the next check, which rejects the short token. So nothing ever listens.
 #[test]
 fn a_public_address_requires_a_password_and_tls() {
     let nowhere = "redis://127.0.0.1:1";
@@ -169,7 +169,7 @@ fn a_public_address_requires_a_password_and_tls() {
         if let Some(password) = password {
             command.env("LOCKKEEPER_CONSOLE_PASSWORD", password);
         }
-        let output = command.output().expect("the program");
+        let output = command.output().expect("the CLI");
         (output.status.code(), text(&output.stderr))
     };
     for address in ["0.0.0.0:8377", "192.0.2.7:8377", "[::]:8377"] {
@@ -192,14 +192,14 @@ fn a_public_address_requires_a_password_and_tls() {
 }
 
 #[test(wire)]
-fn short_secrets_and_missing_files_are_refused() {
+fn short_secrets_and_missing_files_are_rejected() {
     let server = RedisServer::start();
     for variable in ["LOCKKEEPER_CONSOLE_PASSWORD", "LOCKKEEPER_CONSOLE_TOKEN"] {
         let mut command = super::stage::lockkeeper(&server.url());
         command
             .env(variable, "canary")
             .args(["console", "--listen", "127.0.0.1:0"]);
-        let output = command.output().expect("the program");
+        let output = command.output().expect("the CLI");
         assert_eq!(output.status.code(), Some(64), "{output:?}");
         assert!(!text(&output.stderr).contains("canary"), "{output:?}");
     }

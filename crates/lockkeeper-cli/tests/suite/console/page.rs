@@ -1,4 +1,4 @@
-//! The page in a headless browser.
+//! Tests the console's web page in a headless browser.
 
 use super::stage::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, write_redisson_objects};
 use lockkeeper_testkit::browser::{Browser, Window};

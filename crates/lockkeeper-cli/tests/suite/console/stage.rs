@@ -36,7 +36,7 @@ pub(crate) fn run(url: &str, words: &[&str]) -> Output {
         .stdin(Stdio::null())
         .args(words)
         .output()
-        .expect("the program")
+        .expect("the CLI")
 }
 
 pub(crate) fn text(bytes: &[u8]) -> String {
@@ -255,7 +255,7 @@ pub(crate) fn begin(
     request.push_str("\r\n");
     request.push_str(body.unwrap_or_default());
     let mut stream = TcpStream::connect(authority).expect("the console is there");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     stream.write_all(request.as_bytes()).expect("the console listens");
     stream
 }

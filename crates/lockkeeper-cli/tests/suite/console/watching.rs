@@ -106,7 +106,7 @@ async fn a_terminal_is_redrawn_and_restored() {
         .stdin(std::process::Stdio::null())
         .stdout(open())
         .spawn()
-        .expect("the program");
+        .expect("the CLI");
     let mut child = Watch(child);
     let seen = Arc::new(Mutex::new(String::new()));
     let printed = Arc::clone(&seen);

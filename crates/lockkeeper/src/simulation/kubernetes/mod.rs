@@ -1,7 +1,10 @@
-//! The Kubernetes API server in memory, on which the shipped Kubernetes engine runs in virtual time.
+//! An in-memory model of the Kubernetes API server, for testing the real Kubernetes engine in virtual time.
 //!
-//! The model takes the engine's HTTP requests, with their paths and JSON, and only replaces the connections. The contract
-//! test (`backend/kubernetes/tests/contract.rs`) compares its replies with those of a real server.
+//! Only the engine's connections are replaced. The model receives the engine's HTTP requests, with their paths and JSON
+//! bodies, through the simulated network. The contract test (`backend/kubernetes/tests/contract.rs`) compares the
+//! model's replies with those of a real server.
+//!
+//! This file has the controls for tests, and the transport. `server.rs` stores the Leases.
 
 mod server;
 
@@ -38,11 +41,11 @@ pub struct KubernetesModel(Arc<Mutex<ModelState>>);
 #[derive(Debug, Default)]
 struct ModelState {
     server: LeaseServer,
-    /// The status, `Retry-After` and body that replace the replies to one kind of call.
+    /// The fixed replies that a test has set for some kinds of call: the status, `Retry-After` and the body.
     replaced: BTreeMap<CallKind, (u16, Option<u64>, String)>,
-    /// The requests whose replies were replaced. They have not run.
+    /// The requests that got a fixed reply. The server has not run them.
     intercepted: Vec<ApiRequest>,
-    /// By how many seconds the wall clock of each process is wrong.
+    /// The error of each process's wall clock in seconds, by the number of its link.
     clock_errors: BTreeMap<usize, i64>,
 }
 
@@ -51,7 +54,7 @@ struct ModelState {
 pub struct KubernetesBackup(BTreeMap<String, Value>, u64);
 
 impl KubernetesModel {
-    /// A keeper that has not sent a request yet.
+    /// Creates a keeper in the process of `link`. The keeper has sent nothing yet.
     pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
         let config = KubernetesConfig::from_url("kubernetes+http://model/default").expect("the URL is valid");
         let (records_process, timeout) = (builder.records_process(), config.options.response_timeout);
@@ -88,14 +91,14 @@ impl KubernetesModel {
         KubernetesBackup(server.leases.clone(), server.revision)
     }
 
-    /// Returns to a backup, with its lower versions, and ends all watches.
+    /// Restores a backup, and ends all watches. The Leases' versions go back to those of the backup.
     pub fn restore(&self, backup: KubernetesBackup) {
         let server = &mut self.state().server;
         KubernetesBackup(server.leases, server.revision) = backup;
         server.watchers.clear();
     }
 
-    /// Answers each call of this kind with a fixed reply from now on, instead of running it.
+    /// Gives each later call of this kind a fixed reply, instead of running the call.
     pub fn reply_with(&self, kind: CallKind, status: u16, retry_after: Option<u64>, body: &str) {
         let reply = (status, retry_after, body.to_owned());
         self.state().replaced.insert(kind, reply);
@@ -106,7 +109,7 @@ impl KubernetesModel {
         self.state().replaced.clear();
     }
 
-    /// Runs the requests that got a fixed reply, as the real server may after the status 504.
+    /// Runs the requests that got a fixed reply. A real server may also run a request after replying with status 504.
     pub fn run_intercepted(&self) {
         let state = &mut *self.state();
         for request in std::mem::take(&mut state.intercepted) {
@@ -124,7 +127,7 @@ impl KubernetesModel {
     }
 }
 
-/// One process's way to the server.
+/// Carries the HTTP requests of one process over the simulated network to the model.
 #[derive(Clone, Debug)]
 struct ModelTransport {
     model: KubernetesModel,
@@ -181,7 +184,7 @@ impl ModelTransport {
                 link: link.clone(),
                 events,
             });
-            // TCP's keepalive ends a real watch that is cut off.
+            // A real watch is ended by TCP's keepalive if its client is cut off from the server.
             let ended = async move {
                 tokio::select! {
                     biased;

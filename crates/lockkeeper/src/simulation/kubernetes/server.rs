@@ -1,4 +1,7 @@
-//! What the API server does with Leases: it stores them, checks their versions, and sends their changes to watchers.
+//! The part of the Kubernetes model that stores Leases and serves the requests for them.
+//!
+//! Like the real API server, it rejects a write that is based on an old version of a Lease, and sends each change to
+//! the Lease's watchers.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +18,7 @@ const VERSION_STEP: u64 = 3;
 #[derive(Debug, Default)]
 pub(super) struct LeaseServer {
     pub(super) leases: BTreeMap<String, Value>,
+    /// The version of the latest write to any Lease.
     pub(super) revision: u64,
     pub(super) watchers: Vec<Watcher>,
 }
@@ -69,6 +73,10 @@ impl LeaseServer {
         }
     }
 
+    /// Creates or replaces a Lease, after the checks that the real server makes.
+    ///
+    /// A malformed time gets the status 400, a stale uid or version 409, and a duration that is not positive 422. A
+    /// write that changes nothing keeps the Lease's version.
     fn put(&mut self, name: &str, mut lease: Value) -> (u16, Value) {
         let spec = &lease["spec"];
         let has_six_decimals = |time: &Value| time.as_str().is_none_or(|time| time.len() == 27);
@@ -98,7 +106,8 @@ impl LeaseServer {
         (200, self.store(name, lease, "MODIFIED"))
     }
 
-    /// Stores a Lease with a new version, which it returns, and sends this kind of event.
+    /// Stores a Lease with a new version, and sends its watchers an event of the type `event`. Returns the stored
+    /// Lease.
     pub(super) fn store(&mut self, name: &str, mut lease: Value, event: &str) -> Value {
         self.revision += VERSION_STEP;
         lease["metadata"]["resourceVersion"] = self.revision.to_string().into();

@@ -1,4 +1,7 @@
-//! What the network knows about a message.
+//! Describes a message on the simulated network.
+//!
+//! The network does not understand the requests that it carries. So each model describes its messages with a `Call`, by
+//! which tests select messages for a fault, or count them afterwards.
 
 use std::time::Duration;
 
@@ -9,21 +12,21 @@ pub struct Call {
     pub kind: CallKind,
     /// The server's number.
     pub node: usize,
-    /// The names of its objects. A subscription or signal on Redis has its channel here.
+    /// The names of the objects that the call concerns. For a subscription or a signal on Redis, this is the channel.
     pub names: Vec<String>,
-    /// Its owner ids.
+    /// The owner ids that the call concerns.
     pub owners: Vec<String>,
     /// Free text, such as the kind of object or the action.
     pub detail: String,
-    /// The lease that it asks for. For a batch, the longest one.
+    /// The lease that the request asks for. For a batch, this is the longest lease.
     pub lease: Option<Duration>,
     /// The process's number. The network sets this field and the following ones.
     pub link: usize,
-    /// The position among all calls of the network, from 0.
+    /// The call's position among all calls of the network, counted from 0.
     pub number: u64,
-    /// When it was sent.
+    /// When the call was sent, in virtual time since the network was created.
     pub at: Duration,
-    /// How long its sender waits for the reply.
+    /// How long the sender waits for the reply.
     pub timeout: Duration,
 }
 
@@ -77,13 +80,13 @@ pub enum CallKind {
     Open,
     /// Keeps a session alive.
     Heartbeat,
-    /// A transaction that writes. Its detail is such as `add mutex, remove applicant, record latch count=2`.
+    /// A transaction that writes. An example of its detail is `add mutex, remove applicant, record latch count=2`.
     Commit,
-    /// A transaction that only reads. Its detail is `durable` if no crash may take the read back.
+    /// A transaction that only reads. Its detail is `durable` if it must not see a write that a crash could undo.
     Read,
     /// Removes entries. Its detail has their roles.
     Remove,
-    /// Ends the unanswered transactions of a session.
+    /// Makes the server refuse those transactions of a session that are still on their way.
     Settle,
     /// Stores the mark of a job.
     Mark,
@@ -91,7 +94,7 @@ pub enum CallKind {
     Watch,
     /// Lists the entries of a session.
     Entries,
-    /// Deletes the empty parents of a name.
+    /// Deletes the empty parent nodes that a name leaves behind on ZooKeeper.
     DeleteParents,
     /// Ends a session.
     Close,

@@ -1,4 +1,7 @@
-//! The faults that the network can inject, and the builder of rules for them.
+//! The faults that the simulated network can inject, and the builder that turns a fault into a rule.
+//!
+//! For example, `link.on(Matcher::kind(CallKind::Acquire)).nth(2).lose_replies()` lets the second acquire of a process
+//! run on the server, and loses its reply.
 
 use std::time::Duration;
 
@@ -9,8 +12,8 @@ use crate::error::Refusal;
 
 /// What goes wrong with one call.
 ///
-/// A signal has no reply. Either delay delays it, [`Repeat`](Self::Repeat) repeats it, and a loss, a reset or a refusal
-/// loses it.
+/// Faults also apply to signals, which have no reply. Both kinds of delay make a signal late, and
+/// [`Repeat`](Self::Repeat) delivers it twice. A loss, a reset or a refusal drops the signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The request never arrives.
@@ -21,7 +24,7 @@ pub enum Fault {
     DelayRequest(Duration),
     /// The reply takes this much longer.
     DelayReply(Duration),
-    /// The request runs again this much later. The second reply is dropped.
+    /// The network duplicates the request, which runs again this much later. The second reply is dropped.
     Repeat(Duration),
     /// The call fails at once, and the client knows that it was not sent.
     RefuseConnection,
@@ -48,13 +51,17 @@ impl Fault {
 
 /// Builds a rule for matching calls.
 ///
-/// A rule fires at every match, unless its method says otherwise or [`nth`](Self::nth) or [`times`](Self::times) is
-/// used. A rule for replies also affects signals. A delay or hold of requests does so only if its matcher names them.
+/// A rule fires at every matching call, unless the fault's method says otherwise, or [`nth`](Self::nth) or
+/// [`times`](Self::times) restricts it.
+///
+/// A rule for replies also affects matching signals. A rule that delays or holds requests affects signals only if its
+/// matcher explicitly lists [`CallKind::Signal`](super::CallKind::Signal).
 #[derive(Debug)]
 #[must_use = "nothing happens until a fault is chosen"]
 pub struct Faults {
     network: Network,
     matcher: Matcher,
+    /// The matches at which the rule fires, if `nth` or `times` has chosen them.
     turns: Option<Turns>,
 }
 
@@ -140,6 +147,7 @@ impl Faults {
         self.add(Effect::Fault(Fault::Repeat(Duration::ZERO)), 1)
     }
 
+    /// Installs the rule. It fires at the first `times` matches, unless the test has chosen other matches.
     fn add(self, effect: Effect, times: u64) -> Rule {
         let rule = Rule::new(self.matcher, effect, self.turns.unwrap_or(1..=times));
         self.network.state().rules.push(rule.clone());

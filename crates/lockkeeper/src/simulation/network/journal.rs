@@ -1,4 +1,7 @@
-//! The log of calls, and the trace of what happened to them.
+//! Records the traffic of the simulated network, for the assertions of tests and for debugging.
+//!
+//! The *log* lists the calls that were sent. The *trace* lists what happened to each call and when: for example that it
+//! was sent, met a fault, ran on the server, or was lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +13,9 @@ use super::rule::Effect;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
     Sent,
+    /// A fault or a hold was applied to the call.
     Suffered(Effect),
+    /// The server ran the request.
     Ran,
     /// The reply or the signal reached the process.
     Arrived,
@@ -20,6 +25,7 @@ pub(super) enum Event {
 }
 
 pub(super) struct Journal {
+    /// Whether calls and events are recorded. Calls are counted in either case.
     pub(super) is_kept: bool,
     sent: u64,
     calls: Vec<Arc<Call>>,

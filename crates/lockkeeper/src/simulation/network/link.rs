@@ -1,4 +1,8 @@
-//! The connection of one simulated process to all servers.
+//! One simulated process's access to the network.
+//!
+//! A test creates a `Link` for each process, and builds that process's keeper on it. Through the link, the test can cut
+//! the process off from servers, crash it, or inject faults into its calls alone. `travel.rs` has the methods that send
+//! messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +27,9 @@ pub struct Link {
 #[derive(Debug, Default)]
 pub(super) struct LinkState {
     pub(super) is_crashed: bool,
-    /// The end of a partition from all nodes.
+    /// When the process's partition from all nodes ends, if it has one.
     cut_until: Option<Duration>,
+    /// The single nodes from which the process is cut off.
     cut_from: BTreeSet<usize>,
     latency: Option<Duration>,
 }

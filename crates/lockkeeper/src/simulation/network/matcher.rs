@@ -1,4 +1,4 @@
-//! Selects the calls that a rule applies to, or that a test counts.
+//! Selects calls on the simulated network, either to give them a fault or to count them in a test.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl Matcher {
         }
     }
 
-    /// Matches all but signals, subscriptions, process records and connecting.
+    /// Matches all calls except signals, subscriptions, process records and the opening of connections.
     pub fn requests() -> Self {
         use CallKind::{Connect, Process, Signal, Subscribe};
         Self::any().and("requests".to_owned(), |call| {
@@ -83,6 +83,7 @@ impl Matcher {
             && self.conditions.iter().all(|(_, condition)| condition(call))
     }
 
+    /// Whether the matcher lists signals explicitly, rather than matching every kind of call.
     pub(super) fn names_signals(&self) -> bool {
         self.kinds.contains(&CallKind::Signal)
     }

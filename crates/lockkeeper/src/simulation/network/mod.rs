@@ -1,7 +1,11 @@
-//! The simulated network between processes and servers. It knows no engine.
+//! The simulated network between processes and servers. The models of all stores use it.
 //!
-//! Each process has a [`Link`], and each server is a node with a number. A [`Call`] travels to its node, runs a closure
-//! there, and travels back. A [`Rule`] or the [chooser](Network::choose) can give it a [`Fault`].
+//! Each process has a [`Link`], and each server is a *node* with a number. A request is a closure that the model
+//! supplies, and a [`Call`] that describes it. The request travels to its node, the closure runs there, and the result
+//! travels back as the reply.
+//!
+//! There are two ways to give a call a [`Fault`]. A [`Rule`] applies a fixed fault to the calls that match it. The
+//! [chooser](Network::choose) is a function that sees each call as it is sent, and may pick any fault for it.
 
 mod call;
 mod fault;
@@ -45,7 +49,7 @@ struct Shared {
     runtime: Handle,
     clock: Arc<VirtualClock>,
     state: Mutex<State>,
-    /// Apart from the state, so that the chooser can use the network's controls.
+    /// Has its own mutex, outside `state`, so that the chooser can call methods that lock `state`.
     chooser: Mutex<Option<Chooser>>,
     /// Signalled when a link or a node changes.
     changed: Notify,
@@ -57,7 +61,7 @@ struct State {
     latency: Duration,
     /// How long a server works on each request.
     service_time: Duration,
-    /// When each node has worked off the requests that it has.
+    /// When each node will have finished the requests that it has received so far.
     busy_until: BTreeMap<usize, Duration>,
     links: Vec<LinkState>,
     /// The nodes that do not work.
@@ -70,13 +74,15 @@ struct State {
 /// Why a node does not reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
-    /// With the time at which a [`Fault::Freeze`] ends.
+    /// The node runs no requests until it thaws. A [`Fault::Freeze`] records here when it ends.
     Frozen(Option<Duration>),
+    /// The node's port is closed, so clients get an error at once.
     Stopped,
+    /// The node is cut off from all processes, so messages are lost without an error.
     Isolated,
 }
 
-/// Virtual time, from the creation of the network. Like the time since boot, its reading is never zero.
+/// A clock that follows virtual time. It starts at one second, because a real clock's time since boot is never zero.
 #[derive(Debug)]
 struct VirtualClock(Instant);
 
@@ -106,7 +112,8 @@ impl Network {
             changed: Notify::new(),
             drained: Notify::new(),
         }));
-        // The chooser and the rules may own the network. The end of the runtime breaks that cycle.
+        // The chooser and the rules may hold clones of the network, which makes a reference cycle. The task below never
+        // ends, so it is dropped when the runtime shuts down, and then breaks the cycle.
         let shared = Arc::clone(&network.0);
         let at_shutdown = OnDrop::new(move || {
             let rules = std::mem::take(&mut lock(&shared.state).rules);
@@ -147,7 +154,7 @@ impl Network {
         self.state().service_time = time;
     }
 
-    /// Adds a request to the work of a node, and returns how long it takes until that is done.
+    /// Queues a request at a node, and returns how long the node needs until it has finished that request.
     fn enqueue_at(&self, node: usize) -> Duration {
         let (now, state) = (self.now(), &mut *self.state());
         let busy_until = state.busy_until.entry(node).or_default();
@@ -160,15 +167,15 @@ impl Network {
         Faults::new(self, matcher)
     }
 
-    /// Removes all rules, and forwards what they held back.
+    /// Removes all rules, and forwards the messages that they held back.
     pub fn clear(&self) {
         let rules = std::mem::take(&mut self.state().rules);
         rules.iter().for_each(Rule::remove);
     }
 
-    /// Sets the function that may choose a fault for each call, as it is sent. It replaces the previous one.
+    /// Sets the *chooser*: a function that may pick a fault for each call as it is sent. Replaces any previous chooser.
     ///
-    /// The function may use any control of the network or a server, except this one.
+    /// The chooser may call any method of the network or of a server, except `choose` itself.
     pub fn choose(&self, chooser: impl FnMut(&Call) -> Option<Fault> + Send + 'static) {
         *lock(&self.0.chooser) = Some(Box::new(chooser));
     }
@@ -238,7 +245,7 @@ impl Network {
         self.calls(matcher).len()
     }
 
-    /// One line for each thing that happened to a call in the log, in order and with its time.
+    /// Returns one line for each event of the logged calls, in order and with its time.
     pub fn trace(&self) -> Vec<String> {
         self.state().journal.trace()
     }

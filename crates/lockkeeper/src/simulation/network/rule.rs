@@ -1,4 +1,7 @@
-//! Scripted faults: what they match, when they fire, and how often they have fired.
+//! A rule gives a fault to matching calls on the simulated network.
+//!
+//! A test creates a rule with the builder `Faults`. The rule *fires* each time that it applies its fault. The test can
+//! wait for that, count the firings, and remove the rule.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -15,7 +18,7 @@ use super::matcher::Matcher;
 /// How long [`Rule::fired`] waits, in virtual time.
 const FIRE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The matches at which a rule fires, counted from 1.
+/// Which of the matching calls a rule fires at, counted from 1. For example, `2..=2` is only the second match.
 pub(super) type Turns = RangeInclusive<u64>;
 
 /// What a rule does to a call.
@@ -26,7 +29,7 @@ pub(super) enum Effect {
     HoldReply,
 }
 
-/// The part of a call's way on which the rules are applied.
+/// One direction of a call's journey. The rules are applied to each leg separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leg {
     Request,
@@ -34,7 +37,7 @@ pub(super) enum Leg {
     Signal,
 }
 
-/// An active fault. Dropping this value does not end it.
+/// A fault that is installed on the network. Dropping this value does not remove the fault.
 #[derive(Clone, Debug)]
 pub struct Rule(Arc<RuleState>);
 
@@ -64,10 +67,12 @@ impl Rule {
         }))
     }
 
-    /// Waits until the rule has fired: for a request as it is sent, and for a reply as the request has run.
+    /// Waits until the rule has fired.
+    ///
+    /// A rule for requests fires when the request is sent. A rule for replies fires when the request has run.
     ///
     /// # Panics
-    /// If it has not after an hour of virtual time.
+    /// If the rule has not fired after an hour of virtual time.
     pub async fn fired(&self) {
         self.fired_times(1).await;
     }
@@ -88,7 +93,7 @@ impl Rule {
         self.0.fired.load(Ordering::Relaxed)
     }
 
-    /// Forwards what the rule holds back, in order, and ends it. An alias of [`remove`](Self::remove).
+    /// Ends the rule, and forwards the messages that it held back, in order. An alias of [`remove`](Self::remove).
     pub fn release(&self) {
         self.remove();
     }
@@ -109,7 +114,7 @@ impl Rule {
         }
     }
 
-    /// Counts the call if it matches, and returns the effect if the rule fires at it.
+    /// Counts the call if it matches. Returns the rule's effect if this is one of the matches at which the rule fires.
     pub(super) fn fire(&self, call: &Call, leg: Leg) -> Option<Effect> {
         let state = &*self.0;
         if !self.concerns(leg) || !state.matcher.matches(call) {
@@ -123,6 +128,7 @@ impl Rule {
         })
     }
 
+    /// Whether the rule applies to this leg of a call.
     fn concerns(&self, leg: Leg) -> bool {
         let is_for_replies = match self.0.effect {
             Effect::Fault(fault) => fault.concerns_reply(),

@@ -1,4 +1,8 @@
-//! The way of a request and its reply, or of a signal, with the faults that it meets.
+//! Carries requests, replies and signals across the simulated network, and applies their faults.
+//!
+//! The models send a request with `Link::call`, and a signal with `Link::signal`. A request and its reply are two
+//! *legs* of one `Trip`, and a signal has a single leg. At the start of each leg, the faults from the rules and from
+//! the chooser are combined into a `Route`, which says what happens on that leg.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +19,11 @@ use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 use crate::service::OnDrop;
 
-/// The sum of the faults on one leg of a call.
+/// The combined effect of all faults on one leg of a call.
 #[derive(Default)]
 struct Route {
     delay: Duration,
+    /// The rules that hold the message back. It travels on when all of them have been removed.
     holds: Vec<Rule>,
     repeat_after: Option<Duration>,
     refusal: Option<Refusal>,
@@ -32,14 +37,15 @@ struct Route {
 struct Trip {
     link: Link,
     call: Arc<Call>,
-    /// The chooser's fault.
+    /// The fault that the network's chooser has picked for this call.
     chosen: Option<Fault>,
 }
 
 impl Link {
     /// Sends a request at once, and returns the future of its reply.
     ///
-    /// `run` is the server. It may run never, once or twice, also after `limit` or after the future was dropped.
+    /// `run` is the server's work for the request. Depending on the faults, it runs never, once or twice. It may also
+    /// run after `timeout` has expired, or after the future was dropped.
     pub(crate) fn call<T: Send + 'static>(
         &self,
         call: Call,
@@ -61,7 +67,7 @@ impl Link {
         })
     }
 
-    /// Sends a message from a server to this process. Like TCP, it waits for the end of a partition.
+    /// Sends a message from a server to this process. As with TCP, a partition delays the message until it ends.
     pub(crate) fn signal(&self, call: Call, mut deliver: impl FnMut() + Send + 'static) {
         let Some(trip) = Trip::begin(self, call) else { return };
         let route = trip.route(Leg::Signal);
@@ -84,7 +90,7 @@ impl Link {
 }
 
 impl Trip {
-    /// Logs a call and asks the chooser. A dead process has no calls.
+    /// Logs a call, and asks the chooser for a fault. Returns `None` if the process has crashed.
     fn begin(link: &Link, call: Call) -> Option<Self> {
         if link.is_crashed() {
             return None;
@@ -95,7 +101,8 @@ impl Trip {
             at: network.now(),
             ..call
         });
-        // The chooser may cause a signal, such as by publishing. It is not asked about that one.
+        // The chooser may itself cause a signal, such as by publishing, which enters this function again. So the
+        // chooser is taken out of its mutex while it runs, and is not asked about that signal.
         let mut chooser = lock(&network.0.chooser).take();
         let chosen = chooser.as_mut().and_then(|choose| choose(&call));
         *lock(&network.0.chooser) = chooser;
@@ -186,7 +193,7 @@ impl Trip {
         drop(reply.send(result));
     }
 
-    /// Waits for the holds of a leg, and then for its latency.
+    /// Waits until no rule holds the message back, and then for the leg's latency and delay.
     async fn cross(&self, route: &Route) {
         for rule in &route.holds {
             rule.removed().await;
@@ -194,7 +201,7 @@ impl Trip {
         pause(self.link.latency() + route.delay).await;
     }
 
-    /// Fires the rules of a leg, and adds their faults to the chooser's.
+    /// Fires the rules for one leg, and combines their faults with the chooser's fault.
     fn route(&self, leg: Leg) -> Route {
         let mut route = Route::default();
         let rules = {
@@ -255,7 +262,7 @@ pub(crate) fn connection_reset(node: usize) -> StepError {
     StepError::possible(Cause::Unreachable(format!("node {node} reset the connection")))
 }
 
-/// Sleeps, but sets no timer for no time.
+/// Sleeps for `length`. If that is zero, returns at once without setting a timer.
 pub(crate) async fn pause(length: Duration) {
     if !length.is_zero() {
         sleep(length).await;

@@ -1,4 +1,7 @@
-//! What a test can read from a server of the model, and do to it.
+//! The methods with which a test reads, changes or breaks a simulated Redis server.
+//!
+//! They act directly on the server, without crossing the simulated network. Tests use them to check what a keeper has
+//! stored, to act as another client, and to cause restarts or jumps of the clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +60,7 @@ impl ModelServer {
         self.with_store(|store| store.scores(key)?.get(member).copied())
     }
 
-    /// What is stored for a name.
+    /// Returns everything that is stored for a name.
     ///
     /// # Panics
     /// If the name is invalid.
@@ -122,7 +125,9 @@ impl ModelServer {
         self.with_store(|store| store.remove_score(key, member));
     }
 
-    /// Counts as a subscriber of a channel until the result is dropped, like a frozen process. Only the steps see it.
+    /// Adds a subscriber that never reacts, like a frozen process, until the result is dropped.
+    ///
+    /// Steps count this subscriber, but [`subscribers`](Self::subscribers) and [`channels`](Self::channels) do not.
     pub fn idle_subscriber(&self, channel: &str) -> impl Send + use<> {
         self.0.counted.subscribe(channel)
     }
@@ -146,7 +151,7 @@ impl ModelServer {
         self.with_store(|store| store.put(name, value, ttl.map(whole_milliseconds)));
     }
 
-    /// Makes the next token of a name higher than `last`, as a block of tokens does.
+    /// Makes the next token of a name higher than `last`, as if a keeper had reserved a block of tokens up to `last`.
     pub fn reserve_tokens(&self, name: &str, last: u64) {
         self.set_score(CLOCK_KEY, name, signed(last));
     }

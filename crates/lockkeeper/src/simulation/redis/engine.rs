@@ -1,4 +1,7 @@
-//! The engine of a keeper on one server of the model.
+//! The `Engine` through which a keeper talks to one simulated Redis server.
+//!
+//! It takes the place of the real engine in `backend/redis/`, and sends each step over the simulated network. It also
+//! implements `NodeEngine`, so the real quorum engine can run on several of these engines.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +41,9 @@ pub(super) struct ModelEngine {
     failovers: watch::Receiver<u64>,
     disconnections: Arc<Notify>,
     uptime: Uptime,
-    /// The server's run when the engine last connected. Only a keeper with a quarantine needs to connect.
+    /// The server's run (its number of restarts) when the engine last connected.
+    ///
+    /// Only a keeper with a quarantine must notice restarts, so only such a keeper connects again after one.
     connected_to: Mutex<Option<u64>>,
     round_trips: AtomicU64,
 }
@@ -92,7 +97,9 @@ impl ModelEngine {
         })
     }
 
-    /// Connects and reads the server's uptime, which changes nothing.
+    /// Opens a connection. With a quarantine, the engine also records the server's uptime.
+    ///
+    /// Connecting changes nothing on the server, so an error is reported as having had no effect.
     async fn connect(&self, timeout: Duration) -> Result<(), StepError> {
         let call = self.new_call(CallKind::Connect);
         let reply = self
@@ -107,7 +114,7 @@ impl ModelEngine {
         Ok(())
     }
 
-    /// Connects again after a restart, if the engine tracks restarts. Returns what is left of `limit`.
+    /// Connects again after a restart, if the engine tracks restarts. Returns what is left of `timeout`.
     async fn stay_connected(&self, timeout: Duration) -> Result<Duration, StepError> {
         let began = Instant::now();
         while self.options.quarantine.is_some() && *lock(&self.connected_to) != Some(self.server.run()) {
@@ -116,7 +123,10 @@ impl ModelEngine {
         Ok(timeout.saturating_sub(began.elapsed()))
     }
 
-    /// Releases with native commands, and serves the waiters in a second request. Returns `None` if no hold ended.
+    /// Releases a mutex with plain commands instead of a script, as the real engine does in Redisson's layout.
+    ///
+    /// If the replies show waiters, a second request serves them. Returns `None` if the commands ended no hold, and the
+    /// caller then runs the general release.
     async fn release_natively(&self, release: &Release, until: Instant) -> Result<Option<Answer>, StepError> {
         let (sent, call) = (self.now(), describe(&release.clone().into(), self.server.node()));
         let left = || until.saturating_duration_since(Instant::now());
@@ -157,7 +167,7 @@ impl ModelEngine {
         }
         let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(timeout));
         let records = detach(&mut step);
-        // A quorum compares this with the stamps of the server.
+        // The use-by as a time on the server's clock. A quorum compares it with the timestamps in the server's replies.
         let last = micros(EPOCH.saturating_add(use_by));
         let in_flight = match &step {
             Step::Acquire(_) => vec![records[0].acquiring(sent, last)?],
@@ -199,7 +209,7 @@ impl Engine for ModelEngine {
         Box::pin(self.perform_step(step, timeout))
     }
 
-    /// All names in one page, whether they match or not.
+    /// Returns all names in one page, whether they match the pattern or not.
     fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         self.send(self.new_call(CallKind::List), timeout, |server| {

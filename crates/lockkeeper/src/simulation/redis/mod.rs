@@ -1,8 +1,15 @@
-//! The model of Redis behind the network: one server, or the nodes of a quorum.
+//! An in-memory model of Redis on the simulated network: either one server, or the nodes of a quorum.
 //!
-//! A [`server`] runs the embedded steps, which the differential test holds against the scripts. A keeper's [`engine`]
-//! stands in for the driver, and has its [`subscriptions`]. Unlike the driver, it does not hedge, its calls overtake
-//! each other, it knows the server's time exactly, and it does not remember which names are contended.
+//! A [`server`] runs each step with the Rust models of the embedded engine. The differential test compares those models
+//! with the Lua scripts. In a keeper, the model's [`engine`] replaces the real Redis engine, and [`subscriptions`]
+//! replaces the signal connection.
+//!
+//! The model's engine differs from the real one in four ways:
+//!
+//! - It never sends a step again on a second connection (hedging).
+//! - Its requests can overtake each other.
+//! - It knows the server's time exactly.
+//! - It does not remember which names are contended.
 
 mod controls;
 mod engine;
@@ -37,7 +44,7 @@ pub struct ModelOptions {
     pub response_timeout: Duration,
     /// How long a restarted node of a quorum does not vote. `None` declares the nodes durable.
     pub quarantine: Option<Duration>,
-    /// Whether one server hands a mutex off to other processes. With confirming replicas it does not.
+    /// Whether a single server makes remote hand-offs. A real server does not if replicas must confirm each grant.
     pub hands_off: bool,
     /// Whether the keeper learns of [failovers](ModelServer::announce_failover), as it does behind sentinels.
     pub has_sentinels: bool,
@@ -58,16 +65,16 @@ impl Default for ModelOptions {
     }
 }
 
-/// A planted defect, which the simulation is expected to find.
+/// A bug that a test plants in the model on purpose, to prove that the simulation finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RedisDefect {
     /// The server runs requests after their use-by time.
     RunsLateRequests,
-    /// Deadlines count from the reply instead of the request. A quorum takes its own time, and is not affected.
+    /// Deadlines count from the reply instead of the request. A quorum measures the time itself, and is not affected.
     CountsFromTheAnswer,
-    /// Refusals omit the holder's remaining time.
+    /// Busy replies omit the holder's remaining time.
     OmitsTimeLeft,
-    /// The server takes its tokens from its clock alone.
+    /// The server forgets the tokens that it has issued, and takes each new token from its clock alone.
     ForgetsTokens,
 }
 

@@ -1,4 +1,6 @@
-//! One server of the model: its keys, its clock, its subscribers and its process records.
+//! The state of one simulated Redis server: its keys, clock, subscribers and process records.
+//!
+//! `steps.rs` runs the keepers' steps on this state, and `controls.rs` lets tests read and change it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +19,8 @@ use crate::base::process::{Process, ProcessId};
 use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, SignalTable, Subscription};
 use crate::simulation::network::{Link, Network};
 
-/// The server's time when the network is created. It is fixed, so that a run repeats its tokens.
+/// The server's time when the network is created. Tokens come from this clock, so a fixed start makes them
+/// reproducible.
 pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 /// How long the server has been up when the network is created.
@@ -33,7 +36,7 @@ pub(super) struct Shared {
     node: usize,
     network: Network,
     state: Mutex<ServerState>,
-    /// Counts the subscribers of each channel for the steps. Nothing is delivered through it.
+    /// Tells the steps how many subscribers each channel has. No message is delivered through this table.
     pub(super) counted: Arc<SignalTable>,
     pub(super) defects: Mutex<Vec<RedisDefect>>,
 }
@@ -55,9 +58,11 @@ type ChannelSubscribers = BTreeMap<usize, (Arc<Subscriber>, Subscription)>;
 pub(super) struct Client {
     id: ProcessId,
     link: Link,
-    /// When its process record expires.
+    /// When the keeper's process record expires, on the network's clock.
     pub(super) recorded_until: Duration,
-    /// Each keeper has its own channel, because one channel would wake its receivers in random order.
+    /// Counts the failovers that were announced to the keeper.
+    ///
+    /// Each keeper has its own channel, because a shared one would wake its receivers in random order.
     pub(super) failovers: watch::Sender<u64>,
     pub(super) disconnections: Arc<Notify>,
 }
@@ -130,12 +135,12 @@ impl ModelServer {
         output
     }
 
-    /// The number of the server's run, which changes with each restart.
+    /// Identifies the server's current run, like Redis's `run_id`. The number rises with each restart.
     pub(super) fn run(&self) -> u64 {
         self.state().restarts.0
     }
 
-    /// The server's part of the reply to `INFO`.
+    /// The run id and the uptime, as they appear in the reply to `INFO`.
     pub(super) fn info(&self) -> String {
         let ((run, restarted), now) = (self.state().restarts, self.network().now());
         let uptime = restarted.map_or(FIRST_UPTIME + now, |at| now - at).as_secs();
@@ -162,7 +167,7 @@ impl ModelServer {
         }
     }
 
-    /// Adds a keeper, and returns the count of the failovers that it learns of.
+    /// Registers a keeper, and returns the channel on which it learns of failovers.
     pub(super) fn add_client(&self, id: ProcessId, link: &Link, disconnections: Arc<Notify>) -> watch::Receiver<u64> {
         let (failovers, count) = watch::channel(0);
         self.state().clients.push(Client {

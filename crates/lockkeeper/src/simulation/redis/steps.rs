@@ -1,4 +1,4 @@
-//! How a step appears on the network, and how the server runs it.
+//! Describes each step as a `Call` for the simulated network, and runs steps on a simulated Redis server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,15 @@ use crate::simulation::network::{Call, CallKind};
 /// A reply, and when its step ran.
 pub(super) struct Served {
     pub(super) reply: Reply,
-    /// On the server's clock, in microseconds.
+    /// When the step ran, on the server's clock and in microseconds.
     pub(super) stamp: u64,
-    /// On the network's clock.
+    /// When the step ran, on the network's clock.
     pub(super) at: Duration,
 }
 
-/// Describes a step. The detail is the kind of object, and for a conversion or an operation also what it does.
+/// Describes a step for the network.
+///
+/// The call's detail is the kind of object. For an upgrade, a downgrade or an operation, it also names the action.
 pub(super) fn describe(step: &Step, node: usize) -> Call {
     let of = |kind, target: &Target| Call {
         names: vec![target.name.as_str().to_owned()],
@@ -80,7 +82,10 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
     }
 }
 
-/// Takes the client's records of in-flight requests out of a step, because the server must not update them.
+/// Takes the client's records of in-flight requests out of a step, and leaves empty records in their place.
+///
+/// The model passes the step itself to the server. Without this, the server's code could update the client's records,
+/// and the client would learn the outcome of a request whose reply was lost.
 pub(super) fn detach(step: &mut Step) -> Vec<Arc<InFlightRequests>> {
     let take = |requests: &mut Arc<InFlightRequests>| std::mem::replace(requests, Arc::new(InFlightRequests::new()));
     match step {
@@ -92,7 +97,9 @@ pub(super) fn detach(step: &mut Step) -> Vec<Arc<InFlightRequests>> {
 }
 
 impl ModelServer {
-    /// Runs a step. `use_by` is on the network's clock, so it is exact whatever the server's clock does.
+    /// Runs a step, unless it arrives after `use_by`.
+    ///
+    /// `use_by` is a time on the network's clock, so it stays exact even if a test moves the server's clock.
     pub(super) fn serve(&self, step: Step, use_by: Option<Duration>) -> Result<Served, StepError> {
         let at = self.network().now();
         if use_by.is_some_and(|use_by| at > use_by) && !self.has(RedisDefect::RunsLateRequests) {

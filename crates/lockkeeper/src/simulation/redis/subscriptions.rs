@@ -1,4 +1,7 @@
-//! A keeper's subscriptions on one server of the model.
+//! Simulates a keeper's pub/sub subscriptions on one Redis server.
+//!
+//! Each channel has a task that subscribes over the simulated network, and subscribes again whenever the connection
+//! breaks. The task also marks the channel as live or not, which tells waiters whether signals can arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +26,7 @@ const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Subscriber {
     link: Link,
     channel: Arc<Channel>,
-    /// Set when the client gives the connection up. A request that is still on its way then has no effect.
+    /// Set when the client abandons the connection. A subscribe request that is still on its way then has no effect.
     is_ended: AtomicBool,
     closed_by_server: Notify,
 }
@@ -68,7 +71,7 @@ struct Listener {
     response_timeout: Duration,
 }
 
-/// Creates the table of a keeper's channels. A task keeps each of them subscribed.
+/// Creates the table of a keeper's channels. Each channel in the table gets a task that keeps it subscribed.
 pub(super) fn table(
     link: &Link,
     server: &ModelServer,
@@ -127,7 +130,7 @@ impl Listener {
         }
     }
 
-    /// Waits until the server is stopped, or has been unreachable for a heartbeat.
+    /// Waits until the server is stopped, or has been unreachable for `PING_INTERVAL`.
     async fn falls_silent(&self) {
         let node = self.server.node();
         loop {
@@ -139,7 +142,7 @@ impl Listener {
         }
     }
 
-    /// Unsubscribes. The server learns of it once the process can reach it, or has died.
+    /// Unsubscribes. The server drops the subscriber only when the process can reach it again, or when either is down.
     fn end(&self, subscriber: &Arc<Subscriber>) {
         subscriber.is_ended.store(true, Ordering::Relaxed);
         let (server, subscriber) = (self.server.clone(), Arc::clone(subscriber));

@@ -1,4 +1,4 @@
-//! Describes calls to the network, so that tests can choose and count them.
+//! Describes the requests of the session model as `Call`s, by which tests select them for faults and count them.
 
 use super::NODE;
 use super::write::{parts_of, writes};
@@ -7,6 +7,7 @@ use crate::backend::session::store::NameChange;
 use crate::base::name::Name;
 use crate::simulation::{Call, CallKind};
 
+/// The name of a role in a call's detail.
 pub(super) fn word_of(role: Role) -> &'static str {
     match role {
         Role::Applicant(_) => "applicant",
@@ -32,7 +33,7 @@ pub(super) fn call_for(kind: CallKind, entries: &[Entry]) -> Call {
     }
 }
 
-/// A commit or a read.
+/// Describes a transaction: as a `Commit` if any change writes, and otherwise as a `Read`.
 pub(super) fn call_of(changes: &[NameChange]) -> Call {
     let is_write = changes.iter().any(writes);
     let (mut call, mut details) = (

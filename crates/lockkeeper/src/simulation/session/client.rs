@@ -1,4 +1,7 @@
-//! The model's driver. It implements the traits of a store, and sends each call over the network.
+//! The client side of the session model, which takes the place of a real store's driver.
+//!
+//! The session engine reaches a store through the traits `Ensemble`, `Session` and `NameAccess`. This file implements
+//! them by sending each request over the simulated network, to run on the model's `ServerState`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +27,7 @@ use crate::base::timeouts::ReplyPace;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::simulation::{Call, CallKind, Link};
 
-/// One keeper's way to the server. It also makes the calls that need no session.
+/// One keeper's client of the server. It opens sessions, and sends the requests that need no session.
 #[derive(Clone, Debug)]
 pub(crate) struct ModelClient {
     pub(super) model: SessionModel,
@@ -35,6 +38,7 @@ pub(crate) struct ModelClient {
     pub(super) pace: Arc<ReplyPace>,
 }
 
+/// The client's side of one session.
 #[derive(Debug)]
 pub(super) struct ModelSession {
     pub(super) client: ModelClient,
@@ -42,9 +46,9 @@ pub(super) struct ModelSession {
     proof: Arc<SessionProof>,
     /// When the last answered heartbeat was sent.
     last_heartbeat: Mutex<Moment>,
-    /// The generation of new commits.
+    /// The generation that new commits carry. `settle` raises it, and the server then refuses commits with a lower one.
     generation: AtomicU64,
-    /// The keys of the entries whose removal a crash can take back.
+    /// The keys of the entries that this session has removed, but that a crash of the server could still restore.
     released: Mutex<BTreeSet<String>>,
 }
 
@@ -60,7 +64,8 @@ impl ModelClient {
         )
     }
 
-    /// Sends a call. A driver knows that one which writes nothing has had no effect.
+    /// Sends a request, which runs `run` on the server. If a request that only reads fails, its error reports no
+    /// effect.
     pub(super) fn call<T: Send + 'static>(
         &self,
         call: Call,
@@ -86,7 +91,9 @@ impl ModelClient {
             .boxed()
     }
 
-    /// The moment that an answered request proves.
+    /// The moment at which a reply proves the session to have been alive: when its request was sent.
+    ///
+    /// With the planted defect `ProofCountsFromTheReply`, this is wrongly the current time.
     fn proven_by(&self, sent: Moment) -> Moment {
         if self
             .model
@@ -177,7 +184,7 @@ impl NameAccess for ModelClient {
 }
 
 impl ModelSession {
-    /// Sends a call, which fails after the session's end if the store needs one for everything.
+    /// Sends a request of this session. On a store where every request needs a session, it fails once the session ends.
     pub(super) fn call<T: Send + 'static>(
         &self,
         call: Call,
@@ -193,6 +200,7 @@ impl ModelSession {
         reply.map(|result| self.checked(result)).boxed()
     }
 
+    /// Passes a result through, and records in the session's proof if the result says that the session has expired.
     pub(super) fn checked<T>(&self, result: Result<T, StepError>) -> Result<T, StepError> {
         if result.as_ref().is_err_and(|error| *error == session_gone()) {
             self.proof.mark_gone();
@@ -207,12 +215,12 @@ impl ModelSession {
         }
     }
 
-    /// Returns `None` if another caller's `settle` has overtaken the commit.
+    /// Sends a commit once. Returns `None` if the server refused it because another caller's `settle` arrived first.
     async fn send_commit(&self, changes: &[NameChange]) -> Result<Option<Committed>, StepError> {
         let (id, generation) = (self.id, self.generation.load(Ordering::Relaxed));
         let (call, changes, mut has_run) = (call_of(changes), changes.to_vec(), false);
         let run = move |state: &mut ServerState| {
-            // No driver sends a transaction twice.
+            // The network may duplicate a request, but no real driver sends a writing transaction twice.
             if std::mem::replace(&mut has_run, changes.iter().any(writes)) {
                 return Err(StepError::not_sent("a transaction is never repeated"));
             }
@@ -276,7 +284,10 @@ impl Session for ModelSession {
         self.client.model.with(|state| state.tokens_at(revision))
     }
 
-    /// It also removes the entries that a crash has restored, and forgets the releases that are flushed.
+    /// Lists the session's entries.
+    ///
+    /// A crash of the server may have restored entries that this session had released. Those are removed again instead
+    /// of being listed. The listing flushes the earlier releases, so the session can forget the ones that took effect.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
         Box::pin(async move {
             let (id, mut flushed) = (self.id, lock(&self.released).clone());

@@ -1,4 +1,8 @@
-//! How each store uses the freedoms of the trait `Session`, and the defects that tests can plant.
+//! The differences between etcd, ZooKeeper and PostgreSQL that the session model imitates.
+//!
+//! The trait `Session` leaves a store some choices, such as whether a read may return stale data. The model calls these
+//! choices *freedoms*, and a *flavour* is the set of choices of one real store. This file also lists the defects that
+//! tests can plant in the model.
 
 use std::time::Duration;
 
@@ -7,20 +11,20 @@ use crate::backend::session::snapshot::{Role, TokenBlock};
 /// The store that a model stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavour {
-    /// Tokens are fixed at the grant, and times are whole seconds.
+    /// Like etcd: tokens are fixed at the grant, and times are whole seconds.
     Etcd,
-    /// Reads lag, every call needs a session, and a heartbeat proves only the one before it.
+    /// Like ZooKeeper: reads can be stale, every call needs a session, and a heartbeat proves only the previous one.
     ZooKeeper,
-    /// A crash takes back releases, and the reads that saw them.
+    /// Like PostgreSQL: a crash undoes the releases that were not flushed, even if a read has already seen them.
     Postgres,
 }
 
-/// A fault that is planted on purpose, to prove that a check finds it.
+/// A bug that a test plants in the model on purpose, to prove that a check finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionDefect {
     /// A commit may take effect after `settle`.
     SettleDoesNothing,
-    /// A proof counts from the reply to a heartbeat, instead of from its sending.
+    /// A session's proof counts from the reply to a heartbeat, instead of from when the heartbeat was sent.
     ProofCountsFromTheReply,
     /// The entries of a session stay after its end.
     EntriesOutliveTheirSession,
@@ -28,7 +32,7 @@ pub enum SessionDefect {
     TokensFall,
 }
 
-/// How far a read that may lag can be behind.
+/// How stale the result of a read can be, if the caller allows the read to lag.
 pub(super) const MAX_LAG: Duration = Duration::from_millis(50);
 
 /// What a store does where the trait leaves it a choice.
@@ -36,7 +40,7 @@ pub(super) const MAX_LAG: Duration = Duration::from_millis(50);
 pub(super) struct Freedoms {
     /// Every call needs a live session, even a read.
     pub(super) needs_session: bool,
-    /// Reads that may lag do so.
+    /// A read returns stale data at random, if its caller allows that with `may_lag`.
     pub(super) lags: bool,
     /// A snapshot has the revision of the whole store, instead of that of its name.
     pub(super) has_global_revision: bool,
@@ -49,15 +53,15 @@ pub(super) struct Freedoms {
     pub(super) has_distinct_positions: bool,
     /// Only an inspection reports texts and the tokens of older entries.
     pub(super) omits_optional_fields: bool,
-    /// An answered heartbeat proves only the one before it.
+    /// The reply to a heartbeat proves only that the server has counted the previous heartbeat.
     pub(super) proves_previous_heartbeat: bool,
     /// Sessions and marks are leases of whole seconds. The server removes a mark whose lease has ended.
     pub(super) has_leases: bool,
-    /// The removal of an own entry is not flushed, so a crash restores it.
+    /// When a session removes its own entry, the removal is not flushed, so a crash restores the entry.
     pub(super) loses_releases: bool,
     /// A restart of the server restarts the timeouts of all sessions.
     pub(super) restarts_timeouts: bool,
-    /// A name is listed until its empty parent is deleted.
+    /// A name's parent node stays after its last entry is gone. The name is listed until that node is deleted.
     pub(super) keeps_parents: bool,
     pub(super) removal_report: RemovalReport,
     pub(super) entry_move: EntryMove,
@@ -71,7 +75,7 @@ pub(super) enum EntryMove {
     Impossible,
 }
 
-/// What refuses a change with `if_empty`.
+/// Which contents of a name make the condition `if_empty` of a change fail.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EmptyCheck {
     Nothing,
@@ -79,19 +83,19 @@ pub(super) enum EmptyCheck {
     EntriesOrRecord,
 }
 
-/// What a watch says about the removal of its first entry.
+/// What a watch reports when the first of its watched entries is removed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RemovalReport {
-    /// The revision, and whether a mutex or a candidate has no entry left ahead.
+    /// The revision of the removal, and whether a waiter for a mutex or an election has no entry left ahead of it.
     Full,
-    /// Only that it was removed.
+    /// Only that the entry was removed.
     Bare,
-    /// Nothing, unless that grants an exclusive lock.
+    /// The removal is reported only if it grants the waiter an exclusive lock. Otherwise the watch reports a change.
     OnlyGrants,
 }
 
 impl Flavour {
-    /// All three.
+    /// All flavours.
     pub const ALL: [Self; 3] = [Self::Etcd, Self::ZooKeeper, Self::Postgres];
 
     pub(super) fn freedoms(self) -> Freedoms {
@@ -152,7 +156,7 @@ impl Freedoms {
         }
     }
 
-    /// How long the server keeps what was asked to last `length`.
+    /// The lifetime that the server grants when asked for `length`. etcd rounds up to whole seconds.
     pub(super) fn granted(&self, length: Duration) -> Duration {
         if self.has_leases && length.subsec_nanos() > 0 {
             Duration::from_secs(length.as_secs() + 1)

@@ -1,4 +1,8 @@
-//! What one name has now, and what it had at recent revisions. Lagging reads and crashes need the past.
+//! The entries and the record of one name in the session model, with their recent history.
+//!
+//! The *revision* is a counter that rises with each write to the server. A removed entry is not deleted at once, but
+//! marked with the revision of its removal. So a stale read can see the name as it was at an earlier revision, and a
+//! crash can undo a removal.
 
 use std::time::Duration;
 
@@ -11,7 +15,7 @@ pub(super) struct NameHistory {
     pub(super) records: Vec<Versioned<ObjectRecord>>,
     /// The revisions at which the name has changed, in order.
     changes: Vec<u64>,
-    /// Whether the name has a parent, which stays when it is empty.
+    /// Whether the name's parent node exists. As on ZooKeeper, that node stays after the last entry is gone.
     pub(super) has_parent: bool,
 }
 
@@ -19,7 +23,7 @@ pub(super) struct NameHistory {
 #[derive(Clone, Debug)]
 pub(super) struct Versioned<T> {
     pub(super) value: T,
-    /// The session with which it ends.
+    /// The session that owns the value. The value is removed when that session ends.
     pub(super) session: Option<u64>,
     pub(super) added: u64,
     pub(super) removed: Option<u64>,
@@ -28,7 +32,7 @@ pub(super) struct Versioned<T> {
 #[derive(Clone, Debug)]
 pub(super) struct StoredEntry {
     pub(super) entry: Entry,
-    /// When a mark expires, unless the server removes it by itself.
+    /// When the entry expires, if it is a job's mark. `None` on etcd, where the server removes a mark by itself.
     pub(super) expires: Option<Duration>,
 }
 
@@ -59,7 +63,7 @@ impl NameHistory {
         self.records.iter().find(|record| record.exists_at(revision))
     }
 
-    /// The last change up to `revision`, or 0.
+    /// The revision of the name's last change up to `revision`, or 0 if there is none.
     pub(super) fn changed_at(&self, revision: u64) -> u64 {
         let last = self.changes.iter().rfind(|change| **change <= revision);
         last.copied().unwrap_or(0)
@@ -89,7 +93,9 @@ impl NameHistory {
         }
     }
 
-    /// Records a change, and forgets what was gone at `oldest`, which no read can go back beyond.
+    /// Records a change at `revision`, and discards the history before `oldest`.
+    ///
+    /// `oldest` is the earliest revision that a read or a crash can still go back to.
     pub(super) fn note_change(&mut self, revision: u64, oldest: u64) {
         let is_needed = |removed: Option<u64>| removed.is_none_or(|removed| removed > oldest);
         self.entries.retain(|stored| is_needed(stored.removed));

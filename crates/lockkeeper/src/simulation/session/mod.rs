@@ -1,8 +1,14 @@
-//! A store with sessions in memory, on which the shipped session engine runs in virtual time.
+//! An in-memory model of a store with sessions, for testing the real session engine in virtual time.
 //!
-//! The model uses every freedom of the trait `Session`, in the way of one [`Flavour`]. It chooses some of them at
-//! random: how far a read lags, and whether a watch ends without a change or reports a removal only as a change. The
-//! contract test holds each flavour against its real store. The drivers and the SQL are not covered.
+//! The engine in `backend/session/` must work with every behaviour that the trait `Session` allows a store. The model
+//! imitates the behaviour of etcd, ZooKeeper or PostgreSQL, depending on its [`Flavour`]. It makes some choices at
+//! random: how stale a read is, whether a watch ends without a change, and whether a watch reports a removal only as a
+//! change.
+//!
+//! The contract test compares each flavour with its real store. The model replaces the real drivers and the SQL, so
+//! tests on the model do not cover those.
+//!
+//! This file has the controls for tests. `client.rs` is the keeper's side, and `server.rs` is the server's state.
 
 mod calls;
 mod client;
@@ -46,14 +52,14 @@ const ADDRESS: &str = "model:1";
 /// The Unix time at which each model starts.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
-/// What a URL, or the server's settings, would set.
+/// The settings that would come from a real keeper's URL, or from the server's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionOptions {
-    /// The shortest and the longest session that the server grants. By default it has no limits.
+    /// The shortest and the longest session timeout that the server grants. By default it grants any.
     pub session_limits: (Duration, Duration),
-    /// The longest session in which a caller waits, on the stores that can move entries. The default is 30 seconds.
+    /// The longest timeout of a waiter's session, on the stores that can move entries. The default is 30 seconds.
     pub max_waiting_timeout: Duration,
-    /// The default is 2 seconds.
+    /// How long one request may take. The default is 2 seconds.
     pub response_timeout: Duration,
 }
 
@@ -86,7 +92,7 @@ struct SharedServer {
     clock: Arc<dyn Clock>,
     /// The keepers' Unix time when `clock` was zero.
     epoch: Mutex<Duration>,
-    /// Wakes the task that ends sessions, because one is due earlier than it thought.
+    /// Wakes the task `keep_expiring` when the next expiry has moved to an earlier time.
     rescheduled: Arc<Notify>,
 }
 
@@ -112,13 +118,14 @@ impl SessionModel {
         }
     }
 
-    /// A keeper with the default limits. It opens its session with its first write.
+    /// Creates a keeper with the default options. It opens its session with its first write.
     pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
         self.keeper_with(link, builder, SessionOptions::default())
     }
 
-    /// A keeper that has connected, as by [`KeeperBuilder::connect`]. It has also opened the session of the
-    /// default lease, so that its first call takes as long as the next.
+    /// Creates a keeper that has connected, as [`KeeperBuilder::connect`] does.
+    ///
+    /// The keeper has also opened the session for the default lease, so its first call takes no longer than later ones.
     ///
     /// # Errors
     /// If the server does not reply.
@@ -130,7 +137,7 @@ impl SessionModel {
         Ok(keeper)
     }
 
-    /// Like [`keeper`](Self::keeper), with other limits.
+    /// Like [`keeper`](Self::keeper), with other options.
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Keeper {
         let mut config = default_config();
         config.options.response_timeout = options.response_timeout;
@@ -146,7 +153,7 @@ impl SessionModel {
         )
     }
 
-    /// The driver by itself, without an engine.
+    /// Creates only the model's client, without an engine on top of it.
     pub(crate) fn ensemble(&self, link: &Link, options: SessionOptions, clock: Arc<dyn Clock>) -> Arc<dyn Ensemble> {
         Arc::new(ModelClient {
             model: self.clone(),
@@ -163,17 +170,17 @@ impl SessionModel {
         self.with(|state| state.defects.push(defect));
     }
 
-    /// Turns off the choices at random, for tests that count requests: no read lags, and each watch event is exact.
+    /// Turns off the random choices, for tests that count requests. No read is stale, and each watch event is exact.
     pub fn steady(&self) {
         self.with(|state| state.is_steady = true);
     }
 
-    /// Ends the sessions of one process now, as an operator can. Its holders may not know that before their deadline.
+    /// Ends the sessions of one process at once, as an operator can. Its holders may not notice before their deadline.
     pub fn end_sessions(&self, link: &Link) {
         self.with(|state| state.end_sessions(|_, session| session.link == link.number()));
     }
 
-    /// How long the server keeps the last session of one process without another heartbeat.
+    /// How long the longest-lasting session of one process would last without another heartbeat.
     pub fn session_time_left(&self, link: &Link) -> Option<Duration> {
         self.with(|state| {
             let own = state.sessions.values().filter(|session| session.link == link.number());
@@ -198,9 +205,13 @@ impl SessionModel {
         self.network.start(NODE);
     }
 
-    /// Answers the reads of sessions from the present state until the next restart, unless they must be durable.
+    /// Makes the server act like a PostgreSQL primary that a failover has replaced, until the next restart.
     ///
-    /// A deposed primary of PostgreSQL does that. The network needs a latency, because each watch then ends at once.
+    /// The reads of sessions keep seeing the state of this moment, unless they must be durable. The other flavours
+    /// ignore this call.
+    ///
+    /// The network's latency must not be zero. A watch that starts from a stale read ends at once, so a waiter would
+    /// otherwise loop without any virtual time passing.
     pub fn depose(&self) {
         self.with(|state| state.deposed_at = Some(state.revision).filter(|_| state.freedoms.loses_releases));
     }
@@ -258,12 +269,13 @@ impl SessionModel {
         *lock(&self.shared.epoch) + self.shared.clock.now()
     }
 
-    /// Runs a request. That it has arrived shows that the server is up.
+    /// Runs a request. If one arrives after a crash, the network has started the node again, so the state restarts too.
     fn serve<T>(&self, run: impl FnOnce(&mut ServerState) -> T) -> T {
         self.with(|state| state.is_down.then(|| state.restart()));
         self.with(run)
     }
 
+    /// Runs `run` on the server's state, after expiring the sessions and marks that are due.
     fn with<T>(&self, run: impl FnOnce(&mut ServerState) -> T) -> T {
         let state = &mut *lock(&self.shared.state);
         state.advance(self.shared.clock.now());
@@ -275,7 +287,7 @@ impl SessionModel {
     }
 }
 
-/// Ends sessions and marks on time, so that their watches fire without a request.
+/// Expires sessions and marks when they are due, so that their watches fire even if no request arrives.
 async fn keep_expiring(server: Weak<SharedServer>, rescheduled: Arc<Notify>) {
     let advance = |server: Arc<SharedServer>| {
         let (mut state, now) = (lock(&server.state), server.clock.now());

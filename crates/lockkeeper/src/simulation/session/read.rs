@@ -1,4 +1,7 @@
-//! The server's side of the calls that read. Each returns as little, and as old a state, as the trait allows.
+//! How the session model's server serves reads.
+//!
+//! A read deliberately returns as little data, and as old a state, as the trait `Session` allows the imitated store.
+//! Tests then fail if the engine relies on more than the trait promises.
 
 use std::ops::Bound;
 
@@ -14,13 +17,14 @@ use crate::engine::{Cursor, Page};
 const NAMES_PER_PAGE: usize = 16;
 
 impl ServerState {
+    /// Records that a session has seen `revision`, so that its later lagging reads return nothing older.
     pub(super) fn note_seen(&mut self, session: Option<u64>, revision: u64) {
         if let Some(session) = session.and_then(|session| self.sessions.get_mut(&session)) {
             session.seen = session.seen.max(revision);
         }
     }
 
-    /// A recent revision at random, from `oldest` on.
+    /// Picks a recent revision at random, but none before `oldest`.
     fn lagging_revision(&self, oldest: u64) -> u64 {
         let first = self.recent.partition_point(|(revision, _)| *revision < oldest);
         let chosen = (!self.is_steady).then(|| fastrand::usize(first..=self.recent.len()));
@@ -28,9 +32,9 @@ impl ServerState {
         chosen.map_or(self.revision, |(revision, _)| *revision)
     }
 
-    /// Chooses the state that a commit reads, and flushes it if the commit needs that.
+    /// Chooses the revision that a commit's snapshots show. Flushes earlier writes if the read must be durable.
     pub(super) fn revision_to_read(&mut self, session: u64, changes: &[NameChange]) -> u64 {
-        // A writer's token is the revision, which a crash must not take back.
+        // A writer takes its token from the revision that it reads, so a crash must not undo that revision.
         let is_own_writer =
             |it: &Versioned<StoredEntry>| it.session == Some(session) && it.value.entry.role == Role::Writer;
         let has_writer = |history: &NameHistory| history.entries_at(LATEST).any(is_own_writer);
@@ -53,7 +57,9 @@ impl ServerState {
         revision
     }
 
-    /// The snapshot for one change of a commit. The commit itself has added the entries from revision `first_new` on.
+    /// Builds the snapshot that a commit returns for one of its changes.
+    ///
+    /// Entries with a revision of at least `first_new` were added by this commit.
     pub(super) fn snapshot_for(&self, change: &NameChange, revision: u64, first_new: u64) -> Snapshot {
         let mut snapshot = self.snapshot(&change.name, revision, |history| {
             let mut stored: Vec<_> = history.entries_at(revision).collect();
@@ -96,7 +102,7 @@ impl ServerState {
         let describe = |(index, stored): (usize, &Versioned<StoredEntry>)| {
             let mut entry = self.describe(&stored.value);
             entry.session = stored.session.map(|session| format!("session {session}"));
-            // ZooKeeper does not tell when a session expires.
+            // ZooKeeper does not report when a session expires.
             if let Some(session) = stored.session.and_then(|session| self.sessions.get(&session))
                 && !self.freedoms.proves_previous_heartbeat
                 && (index < MAX_TIMED_ENTRIES || !self.freedoms.has_leases)
@@ -133,7 +139,9 @@ impl ServerState {
         }
     }
 
-    /// The entries of a session at some recent revision, even one from before its own last write.
+    /// Lists the entries of a session.
+    ///
+    /// Unless the read must be durable, it shows a random recent revision, which may precede the session's last write.
     pub(super) fn entries_of(&mut self, session: u64, must_be_durable: bool) -> Vec<(Name, Entry)> {
         let revision = if must_be_durable {
             self.flush();

@@ -1,4 +1,7 @@
-//! The state of the server: its sessions, its revision, and what time and crashes do to them.
+//! The state of the session model's server, and how time, heartbeats and crashes change it.
+//!
+//! The *revision* is a counter that rises with each write. A write is *flushed* once a crash cannot undo it. `read.rs`,
+//! `write.rs` and `watch.rs` serve the requests for names on this state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,26 +19,27 @@ const TOKEN_CYCLE: u64 = 16;
 pub(super) struct ServerState {
     pub(super) freedoms: Freedoms,
     pub(super) defects: Vec<SessionDefect>,
-    /// Whether the server uses no freedom at random.
+    /// Whether the random choices, such as stale reads, are turned off.
     pub(super) is_steady: bool,
     /// The time of the last [`advance`](Self::advance).
     pub(super) now: Duration,
     pub(super) revision: u64,
-    /// A crash takes back the writes after this revision.
+    /// The latest flushed revision. A crash undoes the writes after it.
     pub(super) flushed: u64,
-    /// The revision at which a deposed primary stopped. It answers the reads that need not be durable.
+    /// The revision at which `SessionModel::depose` was called. Reads that need not be durable still see that revision.
     pub(super) deposed_at: Option<u64>,
-    /// The revisions that were replaced within [`MAX_LAG`], and when.
+    /// The revisions that a stale read can see: those that were replaced within [`MAX_LAG`], each with that time.
     pub(super) recent: VecDeque<(u64, Duration)>,
-    /// Numbers the sessions and the entries.
+    /// The last id that was given to a session or an entry.
     pub(super) last_id: u64,
     pub(super) sessions: BTreeMap<u64, StoredSession>,
     pub(super) names: BTreeMap<String, NameHistory>,
-    /// The marks that the server removes by itself, by their end and their id.
+    /// The marks of jobs that the server removes by itself, as etcd does. The key is the expiry time and the entry's
+    /// id.
     pub(super) leased_marks: BTreeMap<(Duration, u64), Entry>,
     /// The watches, by the name or the key that they wait for. Dropping a sender wakes its watch.
     pub(super) wakers: BTreeMap<WakerKey, Vec<oneshot::Sender<()>>>,
-    /// Rises whenever all watches break.
+    /// Rises whenever all watches are broken. A watch fails if this has changed since the watch began.
     pub(super) watch_epoch: u64,
     /// Whether the server has crashed. No session expires then.
     pub(super) is_down: bool,
@@ -99,7 +103,7 @@ impl ServerState {
         self.freedoms.tokens_at(self.token_revision(revision))
     }
 
-    /// Moves the time on, and ends what has expired.
+    /// Sets the server's time, and removes the sessions and marks that have expired.
     pub(super) fn advance(&mut self, now: Duration) {
         self.now = now;
         while self.recent.front().is_some_and(|(_, until)| *until + MAX_LAG <= now) {
@@ -115,14 +119,16 @@ impl ServerState {
         }
     }
 
-    /// When [`advance`](Self::advance) next has something to end.
+    /// When the next session or mark expires. `None` while the server is down.
     pub(super) fn next_expiry(&self) -> Option<Duration> {
         let sessions = self.sessions.values().map(|session| session.expires);
         let mark = self.leased_marks.keys().next().map(|(end, _)| *end);
         sessions.chain(mark).min().filter(|_| !self.is_down)
     }
 
-    /// Starts a transaction, which is flushed with all earlier ones if it `is_durable`.
+    /// Starts a transaction by raising the revision.
+    ///
+    /// The transaction is flushed, together with all earlier ones, if it `is_durable` or the store flushes every write.
     pub(super) fn begin_write(&mut self, is_durable: bool) {
         self.recent.push_back((self.revision, self.now));
         self.revision += u64::from(self.freedoms.revisions_per_write);
@@ -165,7 +171,9 @@ impl ServerState {
         (self.last_id, timeout)
     }
 
-    /// Restarts the timeout, from the earliest moment that the store allows. Returns `None` if the session is gone.
+    /// Extends a session by its timeout. Returns `None` if the session is gone.
+    ///
+    /// The timeout counts from the earliest moment that the store allows, which on ZooKeeper is the previous heartbeat.
     pub(super) fn heartbeat(&mut self, session: u64) -> Option<()> {
         self.flush();
         let session = self.sessions.get_mut(&session)?;
@@ -179,7 +187,7 @@ impl ServerState {
         Some(())
     }
 
-    /// Refuses the commits before `generation` from now on. Returns `None` if the session is gone.
+    /// Makes the server refuse the session's commits from before `generation`. Returns `None` if the session is gone.
     pub(super) fn settle(&mut self, session: u64, generation: u64) -> Option<()> {
         self.flush();
         let is_ignored = self.has(SessionDefect::SettleDoesNothing);
@@ -201,6 +209,7 @@ impl ServerState {
         }
     }
 
+    /// Removes the entries and the records of an ended session, in one transaction.
     fn remove_all_of(&mut self, session: u64) {
         self.begin_write(true);
         let mut changed = Vec::new();
@@ -219,7 +228,7 @@ impl ServerState {
             changed.extend((has_record || has_entries).then(|| name.clone()));
         }
         changed.iter().for_each(|name| self.note_change(name));
-        // The other watches of the session fail, if they need it.
+        // Wake all watches. On a store where a watch needs its session, those of the ended session then fail.
         self.wakers.clear();
     }
 
@@ -228,7 +237,9 @@ impl ServerState {
         self.wakers.clear();
     }
 
-    /// Loses the writes that were not flushed. Revisions are not used twice, because they follow the clock there.
+    /// Stops the server, and undoes the writes that were not flushed.
+    ///
+    /// The revision still rises. On the real PostgreSQL store revisions follow the clock, so none is used twice.
     pub(super) fn crash(&mut self) {
         let flushed = self.flushed;
         let restored = self.names.iter_mut();
@@ -245,7 +256,9 @@ impl ServerState {
         }
     }
 
-    /// Announces that these names were changed outside of any transaction. No read can go back beyond that.
+    /// Records that a crash or a restored backup has changed these names, and breaks all watches.
+    ///
+    /// No later read sees the state before this change.
     pub(super) fn note_rewrite(&mut self, names: Vec<String>) {
         self.begin_write(true);
         self.recent.clear();

@@ -1,4 +1,7 @@
-//! Watches. The request and the event each travel over the network, and losing either breaks the watch.
+//! Watches in the session model: requests that wait until a name changes, or until one of some entries is removed.
+//!
+//! The request that starts a watch and the event that ends it each cross the simulated network. If either is lost, the
+//! watch fails.
 
 use std::future::pending;
 use std::time::Duration;
@@ -20,7 +23,9 @@ use crate::base::name::Name;
 use crate::engine::{Cause, StepError};
 use crate::simulation::{Call, CallKind};
 
-/// One in so many watches ends without a change, and one in so many reports a removal only as a change.
+/// One in this many watches ends without a change, and one in this many reports a removal only as a change.
+///
+/// The trait `Session` allows both, so the engine must cope with them. Such a random choice is called a *whim* here.
 const WATCHES_PER_WHIM: u32 = 8;
 
 /// The longest time until a watch ends without a change.
@@ -29,13 +34,15 @@ const MAX_SPURIOUS_DELAY_MS: u64 = 2_000;
 /// What a watch waits for.
 pub(super) struct Watched {
     pub(super) name: Name,
+    /// The revision of the snapshot that the caller has seen.
     pub(super) seen: u64,
+    /// The entries whose removal ends the watch. If there are none, any change of the name after `seen` ends it.
     pub(super) entries: Vec<Entry>,
 }
 
 enum WatchState {
     Ended(WatchEvent),
-    /// It is worth looking again when one of these ends.
+    /// Nothing has happened yet. The watch must be polled again when one of these receivers completes.
     Waiting(Vec<oneshot::Receiver<()>>),
     Broken,
     SessionGone,
@@ -68,6 +75,7 @@ impl ServerState {
         WatchState::Waiting(entries.chain(name).map(register).collect())
     }
 
+    /// The event that ends a watch, or `None` if the watch must go on waiting.
     fn event(&self, watched: &Watched) -> Option<WatchEvent> {
         let history = self.names.get(watched.name.as_str())?;
         let revision = history.changed_at(LATEST);
@@ -91,6 +99,7 @@ impl ServerState {
 }
 
 impl ModelClient {
+    /// Starts a watch on the server, and waits for its event.
     pub(super) async fn wait_for(&self, session: Option<u64>, watched: Watched) -> Result<WatchEvent, StepError> {
         let describe = |kind| Call {
             names: vec![watched.name.as_str().to_owned()],
@@ -115,7 +124,8 @@ impl ModelClient {
                 pending::<()>().await;
             }
         };
-        // A driver finds a silent connection by asking.
+        // A real driver detects a dead connection by sending a request. So while the link is disconnected, the model
+        // sends one too, and the watch fails if that request does.
         let silence = async {
             loop {
                 self.link.disconnected(NODE).await;

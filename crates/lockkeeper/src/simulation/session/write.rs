@@ -1,4 +1,4 @@
-//! The server's side of the calls that write.
+//! How the session model's server serves writes: commits, removals of entries, and the marks of jobs.
 
 use std::time::Duration;
 
@@ -11,11 +11,13 @@ use crate::backend::session::store::{Committed, NameChange, NewEntry};
 /// Why the server did not run a commit.
 pub(super) enum Rejection {
     SessionGone,
-    /// The session has settled the commit's generation.
+    /// The commit was sent before a `settle` of its session, but arrived after it.
     Settled,
 }
 
-/// The session that added an entry, and its name. A key is `SESSION/ID/NAME`, where a mark has session 0.
+/// Splits an entry's key into the session that added the entry, and the name.
+///
+/// A key is `SESSION/ID/NAME`. A job's mark belongs to no session, and has 0 there.
 pub(super) fn parts_of(entry: &Entry) -> (u64, &str) {
     let mut parts = entry.key.splitn(3, '/');
     let session = parts.next().and_then(|session| session.parse().ok());
@@ -27,6 +29,7 @@ pub(super) fn writes(change: &NameChange) -> bool {
 }
 
 impl ServerState {
+    /// Applies all changes if all their conditions hold, and otherwise none. Returns a snapshot for each change.
     pub(super) fn commit(
         &mut self,
         session: u64,
@@ -49,6 +52,7 @@ impl ServerState {
         })
     }
 
+    /// Whether the conditions of a change hold.
     fn allows(&self, change: &NameChange) -> bool {
         let history = self.names.get(change.name.as_str());
         let version = history.and_then(|history| Some(history.record_at(LATEST)?.value.version));
@@ -68,7 +72,7 @@ impl ServerState {
         history.is_some_and(|history| history.find(entry).is_some())
     }
 
-    /// Returns the revision of the transaction.
+    /// Applies the changes in one transaction, and returns its revision.
     fn apply(&mut self, session: u64, changes: &[NameChange]) -> u64 {
         let only_releases = |change: &NameChange| {
             change.add.is_empty() && change.record.is_none() && are_own(Some(session), &change.remove)
@@ -101,7 +105,7 @@ impl ServerState {
         revision
     }
 
-    /// Adds an entry in the current transaction. It gets the position `last` unless it has one.
+    /// Adds an entry in the current transaction. The entry gets the position `last`, unless `new` specifies one.
     fn add(&mut self, name: &str, session: Option<u64>, new: &NewEntry, last: i64, ttl: Option<Duration>) -> Entry {
         self.last_id += 1;
         let tokens = self.freedoms.tokens_of_entry(self.token_revision(self.revision));
@@ -151,10 +155,10 @@ impl ServerState {
         self.wakers.remove(&WakerKey::Entry(entry.key.clone()));
     }
 
-    /// Removes entries for a session, or for none. Returns how many of them existed.
+    /// Removes entries on behalf of `session`, or without a session. Returns how many of the entries existed.
     pub(super) fn remove(&mut self, session: Option<u64>, entries: &[Entry]) -> usize {
         let (is_durable, mut removed) = (!are_own(session, entries), 0);
-        // No store promises one transaction for all of them.
+        // Each entry gets its own transaction, because no store promises to remove all of them at once.
         for entry in entries {
             if self.exists(entry) {
                 self.begin_write(is_durable);
@@ -194,6 +198,7 @@ impl ServerState {
     }
 }
 
+/// Whether `session` has added all of these entries.
 fn are_own(session: Option<u64>, entries: &[Entry]) -> bool {
     entries.iter().all(|entry| Some(parts_of(entry).0) == session)
 }

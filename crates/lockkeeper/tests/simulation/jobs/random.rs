@@ -1,4 +1,5 @@
-//! Replicas with skewed clocks follow one schedule under random faults, and each call is checked against the promises.
+//! Replicas with skewed clocks call a job on one schedule, under random faults. The result of each call is checked
+//! against the guarantees of jobs.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
-//! The write of a job's mark, when it is slow or fails, and when the mark expires.
+//! Tests a job's mark, which records the latest period whose run has succeeded. The write of the mark is slow or fails,
+//! or the mark expires.
 
 use lockkeeper::simulation::{CallKind, Flavour, Network, SessionModel};
 use lockkeeper::{Effect, Lease};

@@ -1,4 +1,4 @@
-//! Calls that Kubernetes cannot serve, and replies that make no sense.
+//! Tests calls that the Kubernetes engine does not support, and malformed replies from the API server.
 
 use lockkeeper::simulation::CallKind;
 use lockkeeper::{Effect, Error, InvalidInput, Lease, MultiLock};

@@ -1,4 +1,4 @@
-//! How soon a standby follows the leader, and how many requests the waiting costs.
+//! Tests how soon a standby takes over from the leader, and how many requests it sends while it waits.
 
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Error, Lease};

@@ -1,4 +1,5 @@
-//! Nodes that are unreachable while the majority decides. No caller waits for them, and their late grants are revoked.
+//! Tests a quorum in which some nodes are unreachable while the majority decides. No caller waits for those nodes, and
+//! any grant that they make later is revoked.
 
 use std::time::Duration;
 
@@ -26,8 +27,8 @@ async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
     let (first, second) = (bed.client(), connecting(&bed));
     let guard = first.mutex("a").lease(LONG).lock().await.unwrap();
     let away = second.link.on(on(0..1, Matcher::any())).hold_requests();
-    let refused = second.mutex("a").lease(LONG).try_lock().await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let busy = second.mutex("a").lease(LONG).try_lock().await;
+    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();
@@ -113,7 +114,7 @@ async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Acquire).on_node(2)), 0);
 }
 
-/// The majority refuses, and the node that granted is unreachable for the release.
+/// The majority replies busy, and the node that granted is unreachable for the release.
 #[test(paused, model = QUORUMS)]
 async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
     let bed = nodes.bed();

@@ -1,4 +1,4 @@
-//! Contenders that split the nodes never hold the lock together, and always make progress.
+//! Tests contenders that each win only some of the nodes. They never hold the lock together, and always make progress.
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{Fault, Matcher};
@@ -61,7 +61,7 @@ async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
     assert_ne!(without_holder, 0, "no round split the nodes");
 }
 
-/// A refused attempt releases its minority grant without a signal. Otherwise each such release would wake all waiters,
+/// A busy attempt releases its minority grant without a signal. Otherwise each such release would wake all waiters,
 /// which would repeat the cycle for as long as the lock is held.
 #[test(paused, model = QUORUMS)]
 async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Nodes) {
@@ -77,7 +77,7 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
     });
     let attempts = join_all(waits).await;
     assert_eq!(bed.network.count(&Matcher::signals()), 0);
-    // The pauses are random, and start again when the waiters refuse each other.
+    // The pauses are random, and start again when the waiters block each other.
     // The plain layout polls ten times a second anyway.
     let most = if bed.layout == Layout::Plain { 60 } else { 25 };
     assert!(attempts.iter().sum::<usize>() <= most * waiters.len(), "{attempts:?}");

@@ -1,4 +1,4 @@
-//! Each request of an acquire, a renewal and a release fails in turn.
+//! Fails each request of an acquire, a renewal and a release on a quorum, one request in each run.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn run(plan: Plan) -> Option<CallKind> {
         sleep(ms(1)).await;
         take_a_turn(&bed, &rival, &last, plan).await;
     });
-    // By then every late request has arrived, and the release was repeated after it.
+    // By then every late request has arrived, and the release was retried after it.
     sleep(secs(6)).await;
     assert_eq!(bed.leftovers(), [""; 0], "{plan:?}");
     Some(client.link.calls(&requests).get(plan.first)?.kind)

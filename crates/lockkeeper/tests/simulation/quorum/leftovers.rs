@@ -1,4 +1,5 @@
-//! The records that an answered release may have left on some nodes.
+//! Tests the clean-up of leftovers on a quorum. A release returns once a majority has replied, so the lock's record may
+//! still exist on the other nodes. Such a record is a leftover.
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};

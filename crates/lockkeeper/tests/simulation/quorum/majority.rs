@@ -1,4 +1,4 @@
-//! Grants, refusals and releases by majority, and their effect on each node.
+//! Tests how a majority grants a lock, finds it busy or releases it, and what each node stores afterwards.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
     let guard = guard.unwrap();
     assert_eq!(took, TWO_ROUNDS);
     assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
-    let refused = second.mutex("a").try_lock().await.unwrap_err();
-    assert_eq!(refused, busy("a", Some(secs(30) - TWO_ROUNDS)));
+    let failed = second.mutex("a").try_lock().await.unwrap_err();
+    assert_eq!(failed, busy("a", Some(secs(30) - TWO_ROUNDS)));
     assert_eq!(timed(guard.unlock()).await, (Ok(Unlocked::Freed), ROUND_TRIP));
     bed.nothing_left().await;
     assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
@@ -49,7 +49,7 @@ async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) 
 }
 
 #[test(paused, model = QUORUMS)]
-async fn a_refused_attempt_leaves_nothing_behind(nodes: Nodes) {
+async fn a_busy_attempt_leaves_nothing_behind(nodes: Nodes) {
     let bed = nodes.bed();
     let mutex = bed.client().mutex("a");
     for node in nodes.majority() {
@@ -58,8 +58,8 @@ async fn a_refused_attempt_leaves_nothing_behind(nodes: Nodes) {
     assert_eq!(mutex.try_lock().await.unwrap_err(), busy("a", None));
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.count("a"), nodes.majority().len());
-    let (refused, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(took, ms(100));
     sleep(TWO_ROUNDS).await;
     assert_eq!(bed.count("a"), nodes.majority().len());
@@ -88,15 +88,15 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
 }
 
 #[test(paused, model = QUORUMS)]
-async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(nodes: Nodes) {
+async fn a_majority_that_is_busy_reports_when_it_may_be_free(nodes: Nodes) {
     let bed = nodes.bed();
     for (server, ttl) in bed.model.servers().iter().zip([60, 20, 40, 5]) {
         server.occupy("a", bed.layout, Some(secs(ttl)));
     }
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expiry = secs(if nodes.0 == 3 { 40 } else { 20 });
-    let refused = bed.client().mutex("a").try_lock().await.unwrap_err();
-    assert_eq!(refused, busy("a", Some(expiry - ROUND_TRIP / 2)));
+    let failed = bed.client().mutex("a").try_lock().await.unwrap_err();
+    assert_eq!(failed, busy("a", Some(expiry - ROUND_TRIP / 2)));
 }
 
 /// Held, majority down, all down. From leandromoreira/redlock-rb#108.

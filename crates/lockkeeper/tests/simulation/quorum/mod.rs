@@ -1,4 +1,4 @@
-//! Independent servers, of which a majority decides.
+//! Tests the quorum engine, in which a majority of several independent Redis servers decides.
 
 mod absent;
 mod contention;
@@ -75,12 +75,12 @@ fn forget(bed: &Bed, node: usize, name: &str) {
 
 /// Lets a held acquire reach node 0 after the release. Asserts that it is granted there, and then revoked.
 async fn assert_late_grant_is_revoked(bed: &Bed, late: Rule) {
-    let repeats = bed.network.on(releases("a")).hold_requests();
+    let retries = bed.network.on(releases("a")).hold_requests();
     sleep(ROUND_TRIP).await;
     late.release();
     sleep(ROUND_TRIP).await;
     assert_eq!((bed.count("a"), bed.node(0).exists("a")), (1, true));
-    repeats.release();
+    retries.release();
     bed.nothing_left().await;
 }
 

@@ -1,4 +1,4 @@
-//! Renewals by majority, and the records that they restore.
+//! Tests renewal on a quorum. It needs a majority, and restores the lock's record on nodes that lack it.
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};

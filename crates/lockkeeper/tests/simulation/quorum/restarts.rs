@@ -82,8 +82,8 @@ async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
     bed.node(4).remove("a");
     bed.node(3).restart();
     let mutex = bed.client().mutex("a");
-    let refused = mutex.try_lock().await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let busy = mutex.try_lock().await;
+    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert_eq!(guard.state(), HoldState::Held);
     // A third node without the lock makes a majority.
     bed.node(2).remove("a");
@@ -103,8 +103,8 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
         let restarted = Instant::now();
         // The next renewal restores the record.
         while restarted.elapsed() < ms(510) {
-            let refused = rival.try_lock().await;
-            assert!(refused.is_err(), "two holders at once");
+            let failed = rival.try_lock().await;
+            assert!(failed.is_err(), "two holders at once");
             assert_eq!(guard.state(), HoldState::Held);
             sleep(ms(2)).await;
         }

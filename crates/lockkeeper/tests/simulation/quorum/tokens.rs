@@ -1,4 +1,4 @@
-//! Tokens rise although each node has its own.
+//! Tests that fencing tokens rise on a quorum, although each node takes its tokens from its own clock.
 
 use std::time::Duration;
 
@@ -179,8 +179,8 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
     let bed = nodes.bed();
     let mutex = bed.client_within(ms(300)).mutex("a");
     let held = bed.network.on(write_backs("a")).hold_replies();
-    let (refused, took) = timed(mutex.try_lock()).await;
-    assert_outage(&refused.unwrap_err());
+    let (failed, took) = timed(mutex.try_lock()).await;
+    assert_outage(&failed.unwrap_err());
     assert_eq!(took, ms(300));
     held.release();
     bed.nothing_left().await;

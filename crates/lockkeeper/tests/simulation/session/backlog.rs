@@ -1,4 +1,5 @@
-//! An acquire that gets no reply, while other requests of its keeper do, waits in a backlog. That is no outage.
+//! Tests an acquire that gets no reply while other requests of the same keeper do. The acquire is waiting in a backlog,
+//! so the keeper must not report an outage.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> 
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
-async fn a_wait_without_a_limit_outlasts_a_backlog(flavour: Flavour) {
+async fn a_wait_without_a_timeout_outlasts_a_backlog(flavour: Flavour) {
     let (ended, took) = outcome(flavour, None, &[1, 9, 17, 25, 33]).await;
     assert_eq!((ended, took.as_secs()), (Ok(Unlocked::Freed), 40));
 }
@@ -67,7 +68,7 @@ async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
 
 /// The try adds an entry and removes it again, which together takes longer than one request may.
 #[test(paused)]
-async fn a_refusal_that_outlasts_a_response_limit_is_reported_as_busy() {
+async fn a_busy_attempt_that_outlasts_a_response_timeout_is_reported_as_busy() {
     let site = Site::on(ZooKeeper);
     let (holder, process) = (site.process_for(secs(600)).await, site.process_for(secs(600)).await);
     let _held = holder.mutex("a").lock().await.unwrap();

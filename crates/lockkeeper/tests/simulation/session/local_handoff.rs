@@ -1,4 +1,4 @@
-//! Local hand-off, where one entry serves a run of callers.
+//! Tests local hand-off on the stores with sessions. One entry on the server serves several callers in a row.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn queued(mutex: &Mutex, count: usize) -> Vec<Locking<'_>> {
     queue
 }
 
-/// A keeper whose clock stands, so that only the test uses up its budget.
+/// A keeper whose clock is stopped, so that only the test uses up its hand-off budget.
 async fn stopped_keeper(site: &Site) -> (Process, SteeredClock) {
     let clock = SteeredClock::running();
     clock.stop();
@@ -80,7 +80,7 @@ async fn the_budget_ends_by_time(flavour: Flavour) {
     assert_eq!(second.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// The grant takes far longer than the budget.
+/// The grant takes far longer than the hand-off budget.
 #[test(paused, model = Flavour::ALL)]
 async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour: Flavour) {
     let site = Site::on(flavour);

@@ -57,13 +57,13 @@ async fn a_killed_waiter_delays_others_by_at_most_the_default_lease(flavour: Fla
 async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavour) {
     for kind in 0..5 {
         let (site, name) = (Site::on(flavour), kind.to_string());
-        let [holder, patient, next] = site.processes().await;
+        let [holder, waiting_process, next] = site.processes().await;
         let held = rivals(&holder)[kind].lock().await.unwrap();
-        let waiter = enqueue(&site, kinds(&patient)[kind].clone().lease(LONG), &name).await;
+        let waiter = enqueue(&site, kinds(&waiting_process)[kind].clone().lease(LONG), &name).await;
         let behind = enqueue(&site, rivals(&next)[kind].clone(), &name).await;
         held.unlock().await.unwrap();
         let guard = soon("the grant", waiter).await.unwrap();
-        patient.link.partition_for(secs(180));
+        waiting_process.link.partition_for(secs(180));
         sleep(secs(1_200)).await;
         assert_eq!(guard.state(), HoldState::Held);
         assert!(!behind.is_finished(), "two holders");
@@ -93,11 +93,11 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
         Fault::Refuse(Refusal::NotReady),
     ] {
         let site = Site::on(flavour);
-        let [holder, patient, next] = site.processes().await;
+        let [holder, waiting_process, next] = site.processes().await;
         let held = holder.mutex("0").lock().await.unwrap();
-        let waiter = enqueue(&site, kinds(&patient)[0].clone().lease(LONG), "0").await;
+        let waiter = enqueue(&site, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
         let behind = enqueue(&site, rivals(&next)[0].clone(), "0").await;
-        let rule = patient.link.on(moves()).times(1).inject(fault);
+        let rule = waiting_process.link.on(moves()).times(1).inject(fault);
         held.unlock().await.unwrap();
         let guard = soon("the grant", waiter).await.unwrap();
         sleep(secs(120)).await;
@@ -109,21 +109,21 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
     }
 }
 
-/// The short session ends during the outage. Only a repeat of the move tells the waiter that its entry has survived.
+/// The short session ends during the outage. Only a retry of the move tells the waiter that its entry has survived.
 /// Otherwise it would take that for the entry of another caller, and wait behind it for as long as the long session lasts.
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_move_whose_reply_is_lost_in_a_long_outage_leaves_no_orphan(flavour: Flavour) {
     let site = Site::on(flavour);
-    let [holder, patient] = site.processes().await;
-    let _in_long_session = patient.mutex("other").lease(LONG).lock().await.unwrap();
+    let [holder, waiting_process] = site.processes().await;
+    let _in_long_session = waiting_process.mutex("other").lease(LONG).lock().await.unwrap();
     let held = holder.mutex("a").lock().await.unwrap();
-    let waiter = locking(&patient.mutex("a").lease(LONG).max_wait(secs(3_600)));
+    let waiter = locking(&waiting_process.mutex("a").lease(LONG).max_wait(secs(3_600)));
     sleep(secs(1)).await;
-    let rule = patient.link.on(moves()).times(1).lose_replies();
+    let rule = waiting_process.link.on(moves()).times(1).lose_replies();
     held.unlock().await.unwrap();
     soon("the move", rule.fired()).await;
     sleep(ROUND_TRIP).await;
-    patient.link.partition_for(secs(60));
+    waiting_process.link.partition_for(secs(60));
     sleep(secs(120)).await;
     assert!(waiter.is_finished(), "{:?}", site.roles("a"));
     drop(waiter.await.unwrap().unwrap());
@@ -134,10 +134,10 @@ async fn a_move_whose_reply_is_lost_in_a_long_outage_leaves_no_orphan(flavour: F
 async fn a_waiter_that_is_cancelled_during_its_move_leaves_nothing(flavour: Flavour) {
     for fault in [Fault::LoseReply, Fault::DelayRequest(secs(8))] {
         let site = Site::on(flavour);
-        let [holder, patient] = site.processes().await;
+        let [holder, waiting_process] = site.processes().await;
         let held = holder.mutex("0").lock().await.unwrap();
-        let waiter = enqueue(&site, kinds(&patient)[0].clone().lease(LONG), "0").await;
-        let rule = patient.link.on(moves()).times(1).inject(fault);
+        let waiter = enqueue(&site, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
+        let rule = waiting_process.link.on(moves()).times(1).inject(fault);
         held.unlock().await.unwrap();
         soon("the move", rule.fired()).await;
         waiter.abort();
@@ -149,10 +149,10 @@ async fn a_waiter_that_is_cancelled_during_its_move_leaves_nothing(flavour: Flav
 #[test(paused, model = [Etcd, Postgres])]
 async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) {
     let site = Site::on(flavour);
-    let [holder, patient] = site.processes().await;
+    let [holder, waiting_process] = site.processes().await;
     let held = holder.mutex("0").lock().await.unwrap();
-    let waiter = enqueue(&site, kinds(&patient)[0].clone().lease(LONG), "0").await;
-    let rule = patient.link.on(moves()).times(1).hold_requests();
+    let waiter = enqueue(&site, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
+    let rule = waiting_process.link.on(moves()).times(1).hold_requests();
     held.unlock().await.unwrap();
     soon("the move", rule.fired()).await;
     assert_eq!(holder.force_unlock("0").await, Ok(true));
@@ -168,14 +168,14 @@ async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) 
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_waiter_whose_move_keeps_being_refused_leaves_the_queue(flavour: Flavour) {
     let site = Site::on(flavour);
-    let [holder, patient] = site.processes().await;
+    let [holder, waiting_process] = site.processes().await;
     let held = holder.mutex("a").lock().await.unwrap();
-    let waiter = locking(&patient.mutex("a").lease(LONG));
+    let waiter = locking(&waiting_process.mutex("a").lease(LONG));
     until("the waiter", || site.roles("a").len() == 2).await;
-    let lost = patient.link.on(moves()).times(1).inject(Fault::Lose);
+    let lost = waiting_process.link.on(moves()).times(1).inject(Fault::Lose);
     held.unlock().await.unwrap();
     soon("the move", lost.fired()).await;
-    patient.link.on(moves()).refuse(Refusal::OutOfMemory);
+    waiting_process.link.on(moves()).refuse(Refusal::OutOfMemory);
     let error = soon("the refusal", waiter).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("out of memory"), "{error}");
     site.is_without("a").await;

@@ -1,4 +1,4 @@
-//! The controls of the model do what the other tests take for granted.
+//! Tests the session model and its fault controls, because the other tests rely on their behaviour.
 
 use lockkeeper::simulation::{CallKind, Matcher, SessionDefect};
 use lockkeeper::{Error, HoldState};
@@ -54,7 +54,7 @@ async fn a_late_commit_has_no_effect_unless_settling_is_broken(flavour: Flavour)
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
-async fn only_postgres_loses_a_release_in_a_crash_and_its_keeper_repeats_it(flavour: Flavour) {
+async fn only_postgres_loses_a_release_in_a_crash_and_its_keeper_retries_it(flavour: Flavour) {
     let site = Site::on(flavour);
     let process = site.process().await;
     process.mutex("a").lock().await.unwrap().unlock().await.unwrap();

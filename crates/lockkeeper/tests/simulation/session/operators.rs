@@ -1,4 +1,4 @@
-//! What holders see when an operator unlocks by force or restores a backup, and what keepers tidy up.
+//! Tests what holders see when an operator unlocks by force or restores a backup, and what the keepers clean up.
 
 use std::time::Duration;
 

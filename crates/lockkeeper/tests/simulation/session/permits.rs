@@ -26,7 +26,7 @@ fn stored(site: &Site) -> [usize; 2] {
 /// Enqueues callers in order.
 async fn queued(semaphore: &Semaphore, count: usize) -> Vec<Acquiring<'_>> {
     let mut queue: Vec<_> = (0..count).map(|_| semaphore.acquire().boxed()).collect();
-    // The first caller is in the wait queue once it has been polled after its refusal. Until then others are not.
+    // The first caller is in the wait queue once it has been polled after its busy reply. Until then others are not.
     tokio::select! {
         biased;
         result = &mut queue[0] => panic!("{result:?}"),
@@ -60,8 +60,8 @@ async fn concurrent_tries_take_exactly_the_free_permits(flavour: Flavour) {
     let semaphores = site.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
     semaphores[0].set_permits(130).await.unwrap();
     let tries = semaphores.iter().cycle().take(200).map(Semaphore::try_acquire);
-    let (granted, refused): (Vec<_>, Vec<_>) = join_all(tries).await.into_iter().partition(Result::is_ok);
-    assert!(refused.iter().all(|result| matches!(result, Err(Error::Busy { .. }))));
+    let (granted, busy): (Vec<_>, Vec<_>) = join_all(tries).await.into_iter().partition(Result::is_ok);
+    assert!(busy.iter().all(|result| matches!(result, Err(Error::Busy { .. }))));
     assert_eq!((granted.len(), stored(&site)), (130, [130, 0]));
     assert_eq!(semaphores[0].acquired_permits().await, Ok(130));
 }
@@ -177,7 +177,7 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavo
     }
     let (all, took) = timed(other.semaphore(NAME).acquire_many(3)).await;
     assert_eq!(all.unwrap().num_permits(), 3);
-    // The keeper reads, waits out the response limit, settles, reads and removes. The waiter reads and adds.
+    // The keeper reads, waits out the response timeout, settles, reads and removes. The waiter reads and adds.
     assert_eq!(FEW_REQUESTS + took, ms(2_000) + ROUND_TRIP * 6);
 }
 

@@ -30,7 +30,7 @@ async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
 }
 
 #[test(paused, model = Flavour::ALL)]
-async fn a_count_down_is_not_repeated_in_a_new_session(flavour: Flavour) {
+async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
     let site = Site::on(flavour);
     let keeper = site.process_for(secs(3)).await;
     let (latch, other) = (keeper.latch("l"), site.process().await.latch("l"));

@@ -1,4 +1,4 @@
-//! The fixture of faults on the model of a store with sessions.
+//! `Site`, the fixture for fault tests on stores with sessions: one model server behind a simulated network.
 
 use std::ops::Deref;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Writes to a record that are lost with their session, or undone. The random simulation found these cases.
+//! Tests writes to an object's record, such as a barrier's, whose outcome is unknown: the write is lost together with
+//! its session, or is undone. The randomized simulation found these cases.
 
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ async fn a_participant_that_is_told_of_a_break_has_broken_its_round(flavour: Fla
 }
 
 #[test(paused, model = Flavour::ALL)]
-async fn an_arrival_is_repeated_if_its_lost_write_only_created_the_barrier(flavour: Flavour) {
+async fn an_arrival_is_retried_if_its_lost_write_only_created_the_barrier(flavour: Flavour) {
     let site = Site::on(flavour);
     let barrier = cut_off_at_its_write(&site, "start").await.barrier("start", 1);
     assert!(barrier.wait().await.unwrap().is_leader());

@@ -103,8 +103,8 @@ impl Gathering {
         let call = self.world.call("waiting", async |keeper| {
             let mut barrier = keeper.barrier(&self.name, self.parties).lease(LEASE);
             let (max_wait, called) = (gives_up_after.filter(|_| !is_cancelled), self.world.now());
-            if let Some(limit) = max_wait {
-                barrier = barrier.max_wait(limit);
+            if let Some(wait_timeout) = max_wait {
+                barrier = barrier.max_wait(wait_timeout);
             }
             let action = async || {
                 sleep(ms(fastrand::u64(..5))).await;
@@ -115,7 +115,7 @@ impl Gathering {
                 true => barrier.wait_with(action).await,
                 false => barrier.wait().await,
             };
-            let is_leaving_late = max_wait.is_some_and(|limit| self.world.now() >= called + limit + TIME_TO_LEAVE);
+            let is_leaving_late = max_wait.is_some_and(|wait| self.world.now() >= called + wait + TIME_TO_LEAVE);
             match result {
                 Err(Error::BarrierBroken { .. } | Error::TimedOut { .. }) => Ok(result),
                 Err(Error::Unreachable { .. }) if is_leaving_late => Ok(result),

@@ -57,7 +57,7 @@ struct Holding {
     names: Vec<HeldName>,
     /// The permits of a counting semaphore have no handle, and are never lost.
     handle: Option<HoldHandle<()>>,
-    /// Whether a fault has voided the promise of exclusion.
+    /// Whether a fault has made the promise of exclusion no longer apply.
     is_excused: bool,
     /// Whether the deadline has passed during a suspend.
     has_expired: bool,

@@ -1,4 +1,5 @@
-//! Fixed turns of three clients, with a fault at each call in turn.
+//! Injects faults systematically instead of at random. Three clients follow a fixed script, which is run again with a
+//! fault at each of its calls.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Acquires and releases every object that can be held, in one way.
+//! One interface that acquires and releases every kind of object that can be held.
 
 use lockkeeper::{
     CountingSemaphore, Error, HoldHandle, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
@@ -24,12 +24,12 @@ pub(crate) enum Guard {
     Counted(CountingSemaphore, u32),
 }
 
-/// Gives a handle the time limit of a turn, and calls the method that waits or the one that tries.
+/// Gives a handle the timeout of a turn, and calls the method that waits or the one that tries.
 macro_rules! call {
     ($handle:expr, $turn:expr, $waits:ident, $tries:ident $(, $argument:expr)?) => {
         match $turn.wait {
             Wait::Try => $handle.$tries($($argument)?).await,
-            Wait::Within(limit) => $handle.max_wait(limit).$waits($($argument)?).await,
+            Wait::Within(timeout) => $handle.max_wait(timeout).$waits($($argument)?).await,
             _ => $handle.$waits($($argument)?).await,
         }
     };
@@ -177,7 +177,7 @@ impl Guard {
         )
     }
 
-    /// Upgrades a reader, and downgrades a writer. A refused reader keeps its guard.
+    /// Upgrades a reader, and downgrades a writer. A reader whose upgrade fails keeps its guard.
     pub(crate) async fn convert(self) -> Result<Self, Error> {
         match self {
             Self::Read(guard) => match guard.try_upgrade().await {

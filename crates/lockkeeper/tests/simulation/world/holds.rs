@@ -1,4 +1,4 @@
-//! The callers of an object that can be held.
+//! Runs the callers of an object that can be held. Each caller takes turns: it acquires, works and releases.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -53,11 +53,11 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
         }
         let (client, began) = (world.client(caller % clients), world.now());
         match client.until_crash(take_turn(&world, &client, &turn)).await {
-            Some(Ok(true)) if number + 1 >= MIN_TURNS && turn.wait.is_patient() => {
+            Some(Ok(true)) if number + 1 >= MIN_TURNS && turn.wait.is_unbounded() => {
                 served.borrow_mut()[caller] = Some(began);
             }
             Some(Ok(true)) => {}
-            // A refusal may take no time.
+            // A failed attempt may take no time.
             Some(Ok(false)) | None => sleep(ms(1)).await,
             Some(Err(finding)) => return world.report(finding),
         }
@@ -73,7 +73,7 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
         .await?
     {
         Some(Ok(guard)) => guard,
-        Some(Err(error)) if turn.wait.is_patient() => return Err((Violation::FailedWithoutFault, error.to_string())),
+        Some(Err(error)) if turn.wait.is_unbounded() => return Err((Violation::FailedWithoutFault, error.to_string())),
         Some(Err(error)) if error.is_unreachable() && world.scenario.is_distant() => return Ok(false),
         Some(Err(error)) if !error.is_busy() && !matches!(error, Error::TimedOut { .. }) => {
             return world.explain(called, &error).map(|()| false);

@@ -1,4 +1,4 @@
-//! Simulates complete clients on the public API, in virtual time, with random faults.
+//! The randomized simulation: complete clients use the public API in virtual time, under random faults.
 //!
 //! The clients run the shipped code. Only the network and the servers are models. Each run has one [`Object`] on one
 //! [`Store`], and [plans](plan) its faults in advance. It checks:
@@ -9,7 +9,7 @@
 //!   callers keep contending. Without a fault, no call fails, no hold is lost, and no waiter needs its recheck.
 //! - **That nothing outlives its owner** ([`leftovers`]).
 //!
-//! A [planted] fault proves each check.
+//! For each check, a test with a [planted] bug shows that the check can fail.
 //!
 //! One seed decides everything about a run, and a failure prints the command that replays it. `LOCKKEEPER_SEED` sets
 //! the seed of each test's first run, `LOCKKEEPER_HOLDS` the number of holds in each random test, and

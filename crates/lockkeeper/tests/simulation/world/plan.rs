@@ -11,7 +11,7 @@ use super::scenario::{Object, RESPONSE_TIMEOUT, Store, ms, one_of};
 /// A partition that outlasts a lease and a session.
 pub(crate) const PARTITION: Mishap = Mishap::Call(Fault::Partition(Duration::from_secs(5)));
 
-/// A reply that arrives just before the client's time limit.
+/// A reply that arrives just before the client's timeout.
 pub(crate) const SLOW_REPLY: Mishap = Mishap::Call(Fault::DelayReply(RESPONSE_TIMEOUT.saturating_sub(ms(25))));
 
 /// A request that arrives after any hold has ended.
@@ -71,7 +71,7 @@ impl Mishap {
     }
 
     fn of_the_network() -> Self {
-        // Within the time limit, just beyond it, around a lease, and far beyond.
+        // Within the timeout, just beyond it, around a lease, and far beyond.
         let delay = || {
             ms(one_of([
                 fastrand::u64(1..30),

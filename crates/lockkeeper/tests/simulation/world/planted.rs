@@ -1,4 +1,5 @@
-//! The simulation must find faults that are planted on purpose: in a server, or by a client that breaks the rules.
+//! Tests the simulation's own checks. Each test plants a bug in a server, or adds a client that breaks the rules, and
+//! the simulation must report it.
 
 use futures_util::FutureExt;
 use lockkeeper::Keeper;

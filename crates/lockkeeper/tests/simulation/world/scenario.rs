@@ -149,7 +149,7 @@ impl Scenario {
         self.latencies.iter().any(|latency| *latency >= ms(125))
     }
 
-    /// The factor for the response limit and the bound of progress, which must cover many round trips.
+    /// The factor for the response timeout and the bound of progress, which must cover many round trips.
     pub(crate) fn slowness(&self) -> u32 {
         if self.is_distant() { 4 } else { 1 }
     }

@@ -38,7 +38,7 @@ struct Served {
     remaining: Duration,
 }
 
-/// Checks that the set and all rivals are served, each time within the world's bound.
+/// Checks that the set and all rivals are served, each time within the simulation's `PROGRESS_BOUND`.
 fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keeper) -> MultiLock) -> Served {
     let scenario = Scenario {
         clients: rivals.iter().map(|rival| rival.place + 1).max().unwrap(),
@@ -172,7 +172,7 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
 fn readers_writers_and_permits_are_refreshed_too(store: Store) {
     let set = |keeper: &Keeper| {
         let set = a_and_b(keeper).read(keeper.rwlock("0")).write(keeper.rwlock("1"));
-        // The world would report the counter of a semaphore on Redis as a leak.
+        // The randomized simulation would report the counter of a semaphore on Redis as a leak.
         let permit = (store != Store::Redis).then(|| keeper.semaphore("2").permits(2));
         let set = permit.into_iter().fold(set, MultiLock::permit);
         set.lease(Lease::fixed(ms(1_000))).margin(ms(20))

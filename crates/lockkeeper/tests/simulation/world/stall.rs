@@ -1,4 +1,5 @@
-//! A caller that is not polled says nothing about the server.
+//! Tests a caller whose future is not polled. Its reply stays unread, and that must not make a healthy server seem
+//! unreachable to other callers.
 
 use std::pin::pin;
 

@@ -1,4 +1,5 @@
-//! A far client of a server that keeps no queue is served, although a near one keeps the object busy.
+//! Tests starvation where the server keeps no queue. A client with a high latency must get the lock, although a client
+//! with a low latency keeps acquiring it.
 
 use super::checker::Finding;
 use super::run::run;

@@ -1,4 +1,4 @@
-//! The state of one run: its clients, the faults that have struck, and the time limit of each caller.
+//! The state of one run: its clients, the faults that have struck, and the timeout of each caller.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;

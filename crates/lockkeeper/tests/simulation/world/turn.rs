@@ -10,7 +10,7 @@ use super::scenario::{LEASE, ms, one_of};
 pub(crate) enum Wait {
     Unlimited,
     Polling,
-    /// Without a limit, but the future is not polled for this long after its first poll.
+    /// Without a timeout, but the future is not polled for this long after its first poll.
     Stalled(Duration),
     Try,
     Within(Duration),
@@ -20,7 +20,7 @@ pub(crate) enum Wait {
 
 impl Wait {
     /// Whether the call must end with a grant.
-    pub(crate) const fn is_patient(self) -> bool {
+    pub(crate) const fn is_unbounded(self) -> bool {
         matches!(self, Self::Unlimited | Self::Polling | Self::Stalled(_))
     }
 }
@@ -68,7 +68,7 @@ impl Turn {
         let turn = Self::short();
         Self {
             work: ms(fastrand::u64(20..100)),
-            pause: turn.pause * if turn.wait.is_patient() { 1 } else { 8 },
+            pause: turn.pause * if turn.wait.is_unbounded() { 1 } else { 8 },
             ..turn
         }
     }

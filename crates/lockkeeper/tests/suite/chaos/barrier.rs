@@ -1,4 +1,4 @@
-//! A barrier whose participants leave at random. It has no holds, so it has no history either.
+//! A barrier whose participants leave at random. A barrier is never held, so this test records no history of holds.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,13 +40,13 @@ async fn participants_die_at_every_point() {
                     barrier.wait_with(action).await
                 };
                 // Every fourth participant leaves early.
-                let patience = if turn % 4 == 3 { turn % 23 } else { 12_000 };
-                match tokio::time::timeout(Duration::from_millis(patience), participant).await {
+                let timeout_ms = if turn % 4 == 3 { turn % 23 } else { 12_000 };
+                match tokio::time::timeout(Duration::from_millis(timeout_ms), participant).await {
                     Ok(Ok(round)) => met.lock().unwrap().entry(round.round).or_default().push(round.index),
                     Ok(Err(Error::BarrierBroken { .. })) if number == 0 => barrier.reset().await.unwrap(),
                     Ok(Err(Error::BarrierBroken { .. })) => sleep(ms(3)).await,
                     Ok(Err(error)) => assert!(error.is_retryable(), "{error:?}"),
-                    Err(_) => assert!(patience < 12_000, "a participant waits for ever"),
+                    Err(_) => assert!(timeout_ms < 12_000, "a participant waits for ever"),
                 }
             }
         });

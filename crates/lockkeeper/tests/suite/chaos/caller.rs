@@ -1,4 +1,4 @@
-//! Callers that repeat a job and record what they hold.
+//! The callers of a chaos run. Each performs its `Job` in a loop, and records its holds in the history.
 
 use std::fs::File;
 use std::io::Write;
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::job::{HOT, Job, Work};
 use crate::fixture::{LONG_TIMEOUT, ms};
 
-/// How long a call may outlast its time limit before it counts as hung.
+/// How long a call may outlast its timeout before it counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(8);
 
 /// The file, shared by all processes, with a line for each late, harmed or refused write.
@@ -131,12 +131,12 @@ impl Caller {
         let attempts: Vec<_> = names.iter().map(call).collect();
 
         let is_cancelled = job.cancels && self.random.u8(0..4) == 0;
-        let limit = if is_cancelled {
+        let call_timeout = if is_cancelled {
             Duration::from_micros(self.random.u64(0..10_000))
         } else {
             job.wait.map_or(Duration::MAX, |wait| wait + HUNG_AFTER)
         };
-        let outcome = timeout(limit, job.acquire(&self.keeper, work, &names, lease)).await;
+        let outcome = timeout(call_timeout, job.acquire(&self.keeper, work, &names, lease)).await;
         assert!(outcome.is_ok() || is_cancelled, "{work:?} hangs on {names:?}");
         let Some(held) = outcome.ok().transpose()? else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Judges a run by its history and its writes.
+//! Checks a finished chaos run, using the history of its holds and the writes that were made under the locks.
 
 use std::fs;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What a caller acquires, and for how long.
+//! `Job` describes the workload of a caller: what it acquires, and for how long. It is not the library's scheduled job.
 
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ pub(super) struct Job {
     pub(super) names: Vec<String>,
     pub(super) layout: Layout,
     pub(super) leases: Vec<Lease>,
-    /// Without a time limit, a missed wake-up fails the run.
+    /// Without a timeout, a missed wake-up fails the run.
     pub(super) wait: Option<Duration>,
     pub(super) hold: Duration,
     /// One hold in so many lasts this long instead.

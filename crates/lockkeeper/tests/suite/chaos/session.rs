@@ -18,13 +18,13 @@ enum Fault {
     /// Hits the member that many places after the leader, until the others serve all jobs again.
     Lasting(MemberFault, usize),
     /// The same, but it ends at a random moment, such as during the election.
-    Passing(MemberFault, usize),
+    Transient(MemberFault, usize),
     AllKilled,
 }
 
 #[test(multi_thread, long = MemberFault::everywhere())]
 async fn no_holds_overlap_whichever_member_fails((store, fault): (Store, MemberFault)) {
-    let faults = [Fault::Lasting, Fault::Passing].map(|length| [length(fault, 0), length(fault, 1)]);
+    let faults = [Fault::Lasting, Fault::Transient].map(|length| [length(fault, 0), length(fault, 1)]);
     run(store, faults.as_flattened()).await;
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn all_names_become_free(keeper: &Keeper) {
 }
 
 async fn inject(run: &mut Run, ensemble: &Ensemble, fault: Fault) {
-    if let Fault::Lasting(failure, after_leader) | Fault::Passing(failure, after_leader) = fault {
+    if let Fault::Lasting(failure, after_leader) | Fault::Transient(failure, after_leader) = fault {
         let member = (ensemble.leader().await + after_leader) % 3;
         failure.begin(ensemble, member);
         if matches!(fault, Fault::Lasting(..)) {

@@ -1,4 +1,4 @@
-//! Any free one of several mutexes.
+//! Tests acquiring any one of several mutexes, whichever is free.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -239,7 +239,7 @@ async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
 
 /// From redisson/redisson#4033.
 #[test(on = STAGES.in_virtual_time())]
-async fn a_zero_limit_is_one_attempt(stage: Stage) {
+async fn a_zero_timeout_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
@@ -259,14 +259,14 @@ async fn another_number_of_participants_is_reported(stage: Stage) {
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
     let waiting = coming(&two);
     becomes(&two, 1).await;
-    assert_invalid(soon("a refusal", three.wait()).await, "expects 2 participants, not 3");
+    assert_invalid(soon("a rejection", three.wait()).await, "expects 2 participants, not 3");
     assert_eq!(counts(&stage, "parties").await[0], 2);
     assert!(!waiting.is_finished(), "nobody else is bothered");
     soon("the second of two", two.wait()).await.unwrap();
     soon("the first of two", waiting).await.unwrap().unwrap();
     three.reset().await.unwrap();
     assert_eq!(counts(&stage, "parties").await[0], 3);
-    assert_invalid(soon("a refusal", two.wait()).await, "expects 3 participants, not 2");
+    assert_invalid(soon("a rejection", two.wait()).await, "expects 3 participants, not 2");
 }
 
 /// From redisson/redisson#4023.
@@ -275,12 +275,12 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("lock").lock().await.unwrap();
     let barrier = keeper.barrier("lock", 2);
-    for refused in [
-        soon("a refusal", barrier.wait()).await.map(drop),
+    for rejected in [
+        soon("a rejection", barrier.wait()).await.map(drop),
         barrier.reset().await,
         barrier.waiting().await.map(drop),
     ] {
-        match refused {
+        match rejected {
             Err(Error::WrongKind {
                 name, wanted, found, ..
             }) => {
@@ -297,11 +297,11 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
 
 /// From redisson/redisson#4023.
 #[test(on = STAGES)]
-async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
+async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
     let keeper = stage.keeper().await;
     let barrier = keeper.barrier("taken", 1);
     barrier.wait().await.unwrap();
-    for refused in [
+    for rejected in [
         keeper.mutex("taken").try_lock().await.map(drop),
         keeper
             .mutex("taken")
@@ -316,7 +316,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
         keeper.force_unlock("taken").await.map(drop),
         keeper.latch("taken").count_down().await.map(drop),
     ] {
-        match refused {
+        match rejected {
             Err(Error::WrongKind { name, found, .. }) => assert_eq!((&*name, found), ("taken", ObjectKind::Barrier)),
             Err(Error::Unsupported { .. }) if stage.has_sessions() => {}
             other => panic!("{other:?}"),
@@ -326,7 +326,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
 }
 
 #[test(on = STAGES.shared_layer())]
-async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
+async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
     assert_invalid(keeper.barrier("x", 0).wait().await, "at least one participant");

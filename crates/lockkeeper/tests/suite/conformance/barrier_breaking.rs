@@ -1,4 +1,4 @@
-//! What breaks a barrier, and how a reset mends it.
+//! Tests what breaks a barrier, and how a reset makes it usable again.
 
 use std::time::Duration;
 
@@ -65,9 +65,9 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     let barriers = seen_by(&stage, 2, "timed", 3).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
-    let limit = ms(150);
+    let timeout = ms(150);
     assert_eq!(
-        times_out(limit, barriers[1].clone().max_wait(limit).wait()).await,
+        times_out(timeout, barriers[1].clone().max_wait(timeout).wait()).await,
         "timed"
     );
     is_broken(&soon("the other", waiting).await.unwrap(), "timed");
@@ -136,11 +136,11 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 #[test(on = STAGES)]
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
-    // Only a zero limit is sure to arrive before it leaves.
+    // Only a zero timeout is sure to arrive before it leaves.
     assert!(barriers[0].clone().max_wait(Duration::ZERO).wait().await.is_err());
     until("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
-        is_broken(&soon("a refusal", barriers[1].wait()).await, "broken");
+        is_broken(&soon("an error", barriers[1].wait()).await, "broken");
     }
     barriers[1].reset().await.unwrap();
     assert_eq!(barriers[0].is_broken().await, Ok(false));

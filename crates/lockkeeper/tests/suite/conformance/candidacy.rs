@@ -1,4 +1,4 @@
-//! A standing candidacy: it leads one term after another, until it resigns.
+//! Tests a `Candidacy`, which campaigns in the background and leads one term after another, until it resigns.
 
 use std::time::Duration;
 
@@ -145,7 +145,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
 }
 
 #[test(on = STAGES.shared_layer())]
-async fn invalid_options_are_refused_at_once(stage: Stage) {
+async fn invalid_options_are_rejected_at_once(stage: Stage) {
     let keeper = stage.keeper().await;
     for election in [
         keeper.election(""),

@@ -1,4 +1,7 @@
-//! What some deployments refuse. A case declares what it needs, and a topology what it lacks.
+//! Capabilities: the features that only some deployments support.
+//!
+//! A case declares the capabilities that it needs, and a topology declares those that it lacks. The case is skipped on
+//! a topology that lacks one of them.
 
 use lockkeeper::{Error, Layout};
 
@@ -21,7 +24,7 @@ pub(crate) enum Capability {
 
 /// Otherwise a wrong declaration could skip cases unnoticed.
 #[test(on = STAGES.core().and_kubernetes())]
-async fn a_stage_refuses_exactly_what_it_lacks(stage: Stage) {
+async fn a_stage_rejects_exactly_what_it_lacks(stage: Stage) {
     use Capability::{CountingSemaphore, Election, FencedMutex, OtherObjects, PlainLayout};
 
     let keeper = stage.keeper().await;

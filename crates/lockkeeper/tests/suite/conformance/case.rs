@@ -1,4 +1,4 @@
-//! Runs one case on one stage.
+//! Runs one conformance case on one `Stage`, which is a store or a model of one.
 
 use std::sync::Arc;
 

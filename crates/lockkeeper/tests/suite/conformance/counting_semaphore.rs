@@ -287,11 +287,11 @@ async fn dropped_waits_take_nothing(stage: Stage) {
 
 /// From redisson/redisson#4023.
 #[test(on = STAGES)]
-async fn a_name_of_another_kind_is_refused(stage: Stage) {
+async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.counting_semaphore("other");
-    for refused in [
+    for rejected in [
         semaphore.acquire(1).await,
         semaphore.try_acquire(1).await,
         semaphore.release(1).await,
@@ -303,8 +303,8 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         semaphore.remove().await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::CountingSemaphore, found, .. }) if *found == ObjectKind::Other("hash")),
-            "{refused:?}"
+            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::CountingSemaphore, found, .. }) if *found == ObjectKind::Other("hash")),
+            "{rejected:?}"
         );
     }
     guard.unlock().await.expect("the lock is as it was");

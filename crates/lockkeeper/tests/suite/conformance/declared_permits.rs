@@ -84,11 +84,11 @@ async fn an_impossible_declaration_changes_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     for (total, wanted) in [(0, 1), (2, 3), (u32::MAX, 1)] {
         let semaphore = keeper.semaphore("impossible").permits(total);
-        let refused = soon("the refusal", semaphore.acquire_many(wanted)).await;
-        assert_invalid(refused, "permits are too many");
+        let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;
+        assert_invalid(rejected, "permits are too many");
     }
     assert_eq!(keeper.latch("impossible").try_set_count(7).await, Ok(true));
-    let refused = keeper.semaphore("impossible").permits(2).acquire().await;
-    assert!(matches!(refused, Err(Error::WrongKind { .. })));
+    let rejected = keeper.semaphore("impossible").permits(2).acquire().await;
+    assert!(matches!(rejected, Err(Error::WrongKind { .. })));
     assert_eq!(keeper.latch("impossible").count().await, Ok(7));
 }

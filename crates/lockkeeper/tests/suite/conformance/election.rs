@@ -20,8 +20,8 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     let leadership = first.election("jobs").candidate("one").campaign().await.unwrap();
     assert_eq!(leadership.state(), HoldState::Held);
     for keeper in [&first, &second] {
-        let refused = keeper.election("jobs").try_campaign().await;
-        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+        let busy = keeper.election("jobs").try_campaign().await;
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
     let next = second.election("jobs").candidate("two");
     let campaigning = blocked(&second, async move { next.campaign().await }).await;
@@ -206,7 +206,7 @@ async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
 }
 
 #[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
-async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
+async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
     let keeper = stage.keeper().await;
     let wrong = |outcome: Result<(), Error>, wanted: &str, found: &str| match outcome {
         Err(Error::WrongKind {
@@ -253,28 +253,28 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
         leadership.unlock().await.unwrap();
     }
     let election = keeper.election("texts").candidate("x".repeat(1025));
-    let refused = election.campaign().await;
+    let rejected = election.campaign().await;
     assert!(
         matches!(
-            refused,
+            rejected,
             Err(Error::Invalid {
                 what: InvalidInput::Candidate,
                 ..
             })
         ),
-        "{refused:?}"
+        "{rejected:?}"
     );
     assert_eq!(election.leader().await, Ok(None));
-    let refused = keeper.election("").observe().changed().await;
+    let rejected = keeper.election("").observe().changed().await;
     assert!(
         matches!(
-            refused,
+            rejected,
             Err(Error::Invalid {
                 what: InvalidInput::Name,
                 ..
             })
         ),
-        "{refused:?}"
+        "{rejected:?}"
     );
 }
 

@@ -1,4 +1,4 @@
-//! A process that returns from `main` leaves neither a lock nor a place in a queue, without any setting.
+//! Tests that a process which returns from `main` leaves no lock and no queue entry behind, with the default settings.
 
 use std::future::pending;
 use std::sync::OnceLock;

@@ -62,9 +62,9 @@ async fn a_short_wait_ends_behind_one_without_end(stage: Stage) {
     drop(soon("the next", next).await.unwrap().unwrap());
 }
 
-/// Every engine treats infinite limits as very long ones.
+/// Every engine treats infinite timeouts as very long ones.
 #[test(on = STAGES.shared_layer())]
-async fn limits_without_end_are_long_ones(stage: Stage) {
+async fn timeouts_without_end_are_long_ones(stage: Stage) {
     let holder = stage.keeper_from(endless()).await;
     let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
     let held = soon("the first", fair.lock()).await.unwrap();

@@ -26,8 +26,8 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 /// Sets the count and checks it once, which loads every script that a wait needs.
 async fn set(latch: &CountDownLatch, count: u32) {
     assert_eq!(latch.try_set_count(count).await, Ok(true));
-    let refused = latch.clone().max_wait(Duration::ZERO).wait().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
 }
 
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
@@ -152,8 +152,8 @@ async fn a_zero_wait_is_one_check(stage: Stage) {
     assert_eq!(latch.clone().max_wait(Duration::ZERO).wait().await, Ok(LatchEnd::Open));
     set(&latch, 1).await;
     let before = keeper.round_trips();
-    let refused = latch.clone().max_wait(Duration::ZERO).wait().await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(keeper.round_trips() - before, 1);
 }
 
@@ -198,11 +198,11 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
 
 /// From redisson/redisson#4023.
 #[test(on = STAGES)]
-async fn a_name_of_another_kind_is_refused(stage: Stage) {
+async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let latch = keeper.latch("other");
-    for refused in [
+    for rejected in [
         latch.try_set_count(1).await.map(drop),
         latch.count_down().await.map(drop),
         latch.count().await.map(drop),
@@ -211,14 +211,14 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         latch.clone().max_wait(Duration::ZERO).wait().await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == stage.kind_of_mutex()),
-            "{refused:?}"
+            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == stage.kind_of_mutex()),
+            "{rejected:?}"
         );
     }
     guard.unlock().await.expect("the lock is as it was");
     latch.try_set_count(1).await.unwrap();
-    let refused = keeper.mutex("other").try_lock().await;
-    assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
+    let rejected = keeper.mutex("other").try_lock().await;
+    assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
     assert_eq!(latch.count().await, Ok(1));
 }
 

@@ -1,7 +1,9 @@
-//! Behaviour that all engines and layouts share. Each case is written once and runs on every stage.
+//! The conformance tests: behaviour that all engines and layouts share. Each case is written once and runs on every
+//! `Stage`, which is a real store or a model of one.
 //!
 //! On the models the cases run in virtual time, so they measure and wait by tokio's clock. A case that also runs on
-//! real servers waits for states, and none of its leases ends by itself. Only those in `real_clock` differ.
+//! real servers must not depend on timing. It waits for states that it can observe, and none of its leases expires by
+//! itself. The cases in `real_clock` are the only exception.
 
 mod any;
 mod barrier;

@@ -47,13 +47,13 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
         assert_eq!(found.holders[0].owner, owner);
         assert_eq!(found.token, stage.stored_token(guard.token_of(name).unwrap()));
         for keeper in [&first, &second] {
-            let refused = keeper.mutex(name).try_lock().await;
-            assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+            let busy = keeper.mutex(name).try_lock().await;
+            assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
         }
     }
     for _ in 0..2 {
-        let refused = second.multi_mutex(["c", "d"]).try_lock().await;
-        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+        let busy = second.multi_mutex(["c", "d"]).try_lock().await;
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     for name in ["a", "b", "c", "d"] {
@@ -72,15 +72,15 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
         callers.spawn(async move { mutex.try_lock().await });
     }
     let outcomes = soon("all attempts", callers.join_all()).await;
-    let (taken, refused): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
+    let (taken, busy): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
     match taken.len() {
         1 => {}
         0 if stage.may_split() => {}
         several => panic!("two holders or none: {several} have all"),
     }
     assert!(
-        refused.iter().all(|refused| matches!(refused, Err(Error::Busy { .. }))),
-        "{refused:?}"
+        busy.iter().all(|busy| matches!(busy, Err(Error::Busy { .. }))),
+        "{busy:?}"
     );
 }
 
@@ -118,7 +118,7 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
             assert!(!waiter.is_finished());
             guard.unlock().await.unwrap();
         }
-        // The limit is far below the 30 s re-check, so a signal must wake the waiter.
+        // The timeout is far below the 30 s re-check, so a signal must wake the waiter.
         let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
@@ -261,8 +261,8 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mutex = first.multi_mutex(NAMES).max_wait(Duration::ZERO);
     let guard = mutex.lock().await.expect("all are free");
-    let refused = second.multi_mutex(NAMES).max_wait(Duration::ZERO).lock().await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let busy = second.multi_mutex(NAMES).max_wait(Duration::ZERO).lock().await;
+    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     guard.unlock().await.unwrap();
 }
 
@@ -300,11 +300,11 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
         let plain = first.mutex("b").layout(lockkeeper::Layout::Plain);
         (Box::new(plain.lock().await.unwrap()), ObjectKind::Other("string"))
     };
-    for refused in [
+    for rejected in [
         second.multi_mutex(NAMES).try_lock().await,
         second.multi_mutex(NAMES).lock().await,
     ] {
-        match refused {
+        match rejected {
             Err(Error::WrongKind {
                 name, wanted, found, ..
             }) => {
@@ -345,8 +345,8 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
         (vec!["a{b".to_owned()], "name: its braces"),
     ] {
         let mutex = keeper.multi_mutex(&names);
-        for refused in [mutex.lock().await, mutex.try_lock().await] {
-            assert_invalid(refused, expected);
+        for rejected in [mutex.lock().await, mutex.try_lock().await] {
+            assert_invalid(rejected, expected);
         }
     }
     assert_eq!(keeper.round_trips(), before);

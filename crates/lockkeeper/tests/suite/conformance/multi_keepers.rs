@@ -77,10 +77,10 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     for (busy, keeper) in NAMES.into_iter().zip(&keepers) {
         let (blocker, others) = (other.mutex(busy), NAMES.into_iter().filter(|name| *name != busy));
         let blocker = soon("the blocker", blocker.lock()).await.unwrap();
-        let refused = all.try_lock().await;
+        let failed = all.try_lock().await;
         assert!(
-            matches!(&refused, Err(Error::Busy { name, .. }) if name == busy),
-            "{refused:?}"
+            matches!(&failed, Err(Error::Busy { name, .. }) if name == busy),
+            "{failed:?}"
         );
         for name in others.clone() {
             assert!(is_free(&other, name).await);
@@ -198,7 +198,7 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
     }
 }
 
-/// A fair mutex with a queue refuses every attempt that does not wait.
+/// A fair mutex with a queue is busy for every attempt that does not wait.
 #[test(on = STAGES.needing(&[Capability::OtherObjects]).in_virtual_time())]
 async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
@@ -258,7 +258,7 @@ async fn members_are_checked_before_anything_is_sent(stage: Stage) {
             "only Redisson's layout",
         ),
         (one().mutex(keeper.mutex("")), "name: it is empty"),
-        // untimed: the lease is refused.
+        // untimed: the lease is rejected.
         (one().mutex(keeper.mutex("b").lease(Lease::fixed(ms(1)))), "lease"),
         (one().permit(keeper.semaphore("b").permits(0)), "semaphore argument"),
     ] {

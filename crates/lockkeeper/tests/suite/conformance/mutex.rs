@@ -246,7 +246,7 @@ async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
 }
 
 #[test(on = STAGES.shared_layer())]
-async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
+async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
     let mutex = stage.mutex(&keeper, "x");
@@ -256,30 +256,30 @@ async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
         Duration::from_millis(20),
         Duration::MAX,
     ] {
-        // untimed: the lease is refused.
-        let refused = mutex.clone().lease(Lease::renewed(lease)).lock().await;
+        // untimed: the lease is rejected.
+        let rejected = mutex.clone().lease(Lease::renewed(lease)).lock().await;
         assert!(
             matches!(
-                refused,
+                rejected,
                 Err(Error::Invalid {
                     what: InvalidInput::Lease,
                     ..
                 })
             ),
-            "{lease:?}: {refused:?}"
+            "{lease:?}: {rejected:?}"
         );
     }
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
-        let refused = stage.mutex(&keeper, name).try_lock().await;
+        let rejected = stage.mutex(&keeper, name).try_lock().await;
         assert!(
             matches!(
-                refused,
+                rejected,
                 Err(Error::Invalid {
                     what: InvalidInput::Name,
                     ..
                 })
             ),
-            "{name}: {refused:?}"
+            "{name}: {rejected:?}"
         );
     }
     assert_invalid(stage.mutex(&keeper, "").lock().await, "name: it is empty");

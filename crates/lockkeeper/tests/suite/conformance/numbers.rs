@@ -1,4 +1,4 @@
-//! Semaphores and latches are all stored as numbers. Each kind must refuse another kind's key and leave it unchanged.
+//! Semaphores and latches are all stored as numbers. Each kind must reject another kind's key and leave it unchanged.
 //!
 //! From redisson/redisson#4023.
 
@@ -116,7 +116,7 @@ impl Number {
         }
     }
 
-    async fn is_refused(self, keeper: &Keeper, name: &str, there: Self) {
+    async fn is_rejected(self, keeper: &Keeper, name: &str, there: Self) {
         for (call, said) in self.calls(keeper, name).await.into_iter().enumerate() {
             let Err(Error::WrongKind { wanted, found, .. }) = &said else {
                 panic!("call {call} of a {self:?} where a {there:?} is: {said:?}");
@@ -127,13 +127,13 @@ impl Number {
 }
 
 #[test(on = STAGES)]
-async fn calls_of_another_kind_are_refused_and_change_nothing(stage: Stage) {
+async fn calls_of_another_kind_are_rejected_and_change_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     for there in offered(&stage, ALL) {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
         for other in offered(&stage, ALL).filter(|other| *other != there) {
-            other.is_refused(&keeper, name, there).await;
+            other.is_rejected(&keeper, name, there).await;
         }
         assert_eq!(there.count(&keeper, name).await, Ok(3), "{there:?}");
         let seen = keeper.inspect(name).await.unwrap();
@@ -148,7 +148,7 @@ async fn held_permits_are_no_other_number(stage: Stage) {
     semaphore.set_permits(2).await.unwrap();
     let permit = semaphore.acquire_many(2).await.unwrap();
     for other in offered(&stage, [Counting, Latch]) {
-        other.is_refused(&keeper, "held", Semaphore).await;
+        other.is_rejected(&keeper, "held", Semaphore).await;
     }
     assert_eq!(
         (semaphore.total_permits().await, semaphore.acquired_permits().await),
@@ -188,9 +188,9 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
         let mutex = keeper.mutex(name).layout(Layout::Plain).max_wait(SOON);
-        for refused in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
-            let Err(Error::WrongKind { found, .. }) = &refused else {
-                panic!("{there:?}: {refused:?}");
+        for rejected in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
+            let Err(Error::WrongKind { found, .. }) = &rejected else {
+                panic!("{there:?}: {rejected:?}");
             };
             assert_eq!(*found, there.kind());
         }

@@ -58,7 +58,7 @@ async fn a_guard_outlives_its_scope(stage: Stage) {
 }
 
 #[test(on = STAGES.shared_layer())]
-async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
+async fn an_inner_lease_beyond_the_outer_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let short = stage
         .mutex(&keeper, "inner")
@@ -80,6 +80,6 @@ async fn a_lost_hold_is_never_entered_again(stage: Stage) {
     let scope = Scope::new();
     let outer = scope.lock(&mutex).await.unwrap();
     soon("the end of the lease", outer.lost()).await;
-    let refused = scope.lock(&mutex).await.map(|_| ());
-    assert_eq!(refused, Err(Error::Lost(LossReason::DeadlinePassed)));
+    let failed = scope.lock(&mutex).await.map(|_| ());
+    assert_eq!(failed, Err(Error::Lost(LossReason::DeadlinePassed)));
 }

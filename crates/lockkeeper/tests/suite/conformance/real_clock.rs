@@ -1,4 +1,4 @@
-//! What only a real clock shows: that each store expires and renews. The exact times are checked in virtual time.
+//! Tests on a real clock that each store expires and renews locks. Other cases check the exact times, in virtual time.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const BEYOND: Duration = ms(3_000);
 async fn a_fixed_lease_expires(stage: Stage) {
     let ((first, second), began) = (stage.two("fixed").await, Instant::now());
     let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
-    // No message is published, and the limit is far below the re-check.
+    // No message is published, and the timeout is far below the re-check.
     let next = soon("the lock after its lease", second.lock()).await.unwrap();
     assert!(began.elapsed() >= SHORT, "two holders");
     assert!(next.token() > guard.token());
@@ -38,12 +38,12 @@ async fn a_fixed_lease_expires(stage: Stage) {
 async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
     let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();
-    let refused = second.clone().max_wait(BEYOND).lock().await;
+    let timed_out = second.clone().max_wait(BEYOND).lock().await;
     // First, because a holder that knows of its loss is no second holder.
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert!(
-        matches!(refused, Err(Error::TimedOut { waited, .. }) if waited >= BEYOND),
-        "{refused:?}"
+        matches!(timed_out, Err(Error::TimedOut { waited, .. }) if waited >= BEYOND),
+        "{timed_out:?}"
     );
     drop(soon("the lock after the wait", second.lock()).await.unwrap());
 }

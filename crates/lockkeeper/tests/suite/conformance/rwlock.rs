@@ -192,23 +192,23 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
     assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, None);
 }
 
-/// A mutex and a read-write lock refuse each other's key and leave it unchanged. From redisson/redisson#4023.
+/// A mutex and a read-write lock reject each other's key and leave it unchanged. From redisson/redisson#4023.
 #[test(on = STAGES)]
-async fn other_kinds_are_refused_and_kept(stage: Stage) {
+async fn other_kinds_are_rejected_and_kept(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let guard = keeper.mutex("one").lock().await.unwrap();
     let lock = other.rwlock("one");
-    let refused = [
+    let rejected = [
         lock.try_read().await.map(drop),
         lock.try_write().await.map(drop),
         lock.clone().max_wait(SOON).read().await.map(drop),
         lock.write().await.map(drop),
     ];
-    for refused in refused {
+    for rejected in rejected {
         let wanted = ObjectKind::RwLock;
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: reported, .. }) if *reported == wanted),
-            "{refused:?}"
+            matches!(&rejected, Err(Error::WrongKind { wanted: reported, .. }) if *reported == wanted),
+            "{rejected:?}"
         );
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

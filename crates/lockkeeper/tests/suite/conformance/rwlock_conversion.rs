@@ -84,7 +84,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
 
     let one = first.read().await.unwrap();
     let another = second.read().await.unwrap();
-    let (one, another) = soon("both to be refused", async {
+    let (one, another) = soon("both to fail", async {
         tokio::join!(one.try_upgrade(), another.try_upgrade())
     })
     .await;
@@ -103,7 +103,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
 }
 
 #[test(on = STAGES.in_virtual_time())]
-async fn a_reader_is_still_renewed_after_a_refused_upgrade(stage: Stage) {
+async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let reader = first.lease(Lease::renewed(ms(400))).read().await.unwrap();
     let other = second.read().await.unwrap();

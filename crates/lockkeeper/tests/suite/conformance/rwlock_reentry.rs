@@ -44,8 +44,8 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let scope = Scope::new();
     let reading = scope.read(&lock).await.unwrap();
     let before = keeper.round_trips();
-    let refused = soon("an answer at once", scope.write(&lock)).await;
-    assert_invalid(refused, "holds its read lock; call try_upgrade");
+    let rejected = soon("an answer at once", scope.write(&lock)).await;
+    assert_invalid(rejected, "holds its read lock; call try_upgrade");
     assert_eq!(keeper.round_trips(), before);
     let writer = reading.try_upgrade().await.unwrap();
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
@@ -83,8 +83,8 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     writer.unlock().await.unwrap();
 
     let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
-    let refused = outer.downgrade().await;
-    assert_invalid(refused, "other guards share the hold");
+    let rejected = outer.downgrade().await;
+    assert_invalid(rejected, "other guards share the hold");
     // A read guard that shares a write hold upgrades at once.
     let writer = inner.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
@@ -101,11 +101,11 @@ async fn another_scope_is_a_stranger(stage: Stage) {
         .write(&lock.clone().lease(Lease::fixed(Duration::from_secs(60))))
         .await
         .unwrap();
-    let refused = scope.read(&longer).await;
-    assert_invalid(refused, "could outlast");
+    let failed = scope.read(&longer).await;
+    assert_invalid(failed, "could outlast");
 
-    let refused = Scope::new().read(&lock.clone().max_wait(Duration::ZERO)).await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let failed = Scope::new().read(&lock.clone().max_wait(Duration::ZERO)).await;
+    assert!(matches!(failed, Err(Error::Busy { .. })), "{failed:?}");
     assert_eq!(outer.unlock().await, Ok(Unlocked::Freed));
 }
 
@@ -141,8 +141,8 @@ fn a_thread_reenters(pair: &Pair) {
 
     let reader = lock.blocking_read().unwrap();
     let again = lock.blocking_read().unwrap();
-    for refused in [lock.blocking_write(), lock.blocking_try_write()] {
-        assert_invalid(refused, "would deadlock");
+    for rejected in [lock.blocking_write(), lock.blocking_try_write()] {
+        assert_invalid(rejected, "would deadlock");
     }
     assert_eq!(reader.unlock(), Ok(Unlocked::StillHeld));
     assert!(is_busy(&other.blocking_try_write()));

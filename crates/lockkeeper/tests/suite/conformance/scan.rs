@@ -157,7 +157,7 @@ async fn waiters_are_named_by_their_process(stage: Stage) {
 }
 
 #[test(on = STAGES.shared_layer())]
-async fn a_pattern_that_is_none_is_refused(stage: Stage) {
+async fn a_pattern_that_is_none_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {
         assert!(matches!(

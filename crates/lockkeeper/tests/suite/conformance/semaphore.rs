@@ -49,7 +49,7 @@ async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     assert_eq!(
         counts(&semaphore).await,
         (1, 9, 10),
-        "nothing is taken by a refused call"
+        "nothing is taken by a failed call"
     );
     drop((four, five));
     counts_become(&semaphore, (10, 0, 10)).await;
@@ -106,7 +106,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
             })
         })
         .collect();
-    // Each keeper was refused, and retried after subscribing.
+    // Each keeper got a busy reply, and retried after subscribing.
     until("all to wait", async || {
         let asked = [&first, &second].map(Keeper::round_trips);
         let sleeps = begun.load(Ordering::SeqCst) == 6 && (0..2).all(|keeper| asked[keeper] >= before[keeper] + 2);

@@ -96,7 +96,7 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
 }
 
 #[test(on = STAGES.load())]
-async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
+async fn invalid_numbers_are_rejected_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("numbers");
     let before = keeper.round_trips();
@@ -110,7 +110,7 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
         assert_invalid(semaphore.try_set_permits_for(1, ttl).await, "the time to live");
     }
     assert!(matches!(
-        // untimed: the lease is refused.
+        // untimed: the lease is rejected.
         semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await,
         Err(Error::Invalid {
             what: InvalidInput::Lease,
@@ -202,11 +202,11 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
 
 /// From redisson/redisson#4023.
 #[test(on = STAGES)]
-async fn a_name_of_another_kind_is_refused(stage: Stage) {
+async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.semaphore("other");
-    for refused in [
+    for rejected in [
         semaphore.acquire().await.map(drop),
         semaphore.try_acquire().await.map(drop),
         semaphore.try_set_permits(1).await.map(drop),
@@ -217,22 +217,22 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         semaphore.remove().await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == stage.kind_of_mutex()),
-            "{refused:?}"
+            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == stage.kind_of_mutex()),
+            "{rejected:?}"
         );
     }
     guard.unlock().await.expect("the lock is as it was");
     let semaphore = with_permits(&keeper, "other", 2).await;
     let permit = semaphore.acquire().await.unwrap();
-    for refused in [
+    for rejected in [
         keeper.mutex("other").try_lock().await.map(drop),
         keeper.counting_semaphore("other").try_acquire(1).await,
         keeper.counting_semaphore("other").release(1).await,
     ] {
-        let is_unsupported = stage.has_sessions() && matches!(refused, Err(Error::Unsupported { .. }));
+        let is_unsupported = stage.has_sessions() && matches!(rejected, Err(Error::Unsupported { .. }));
         assert!(
-            is_unsupported || matches!(refused, Err(Error::WrongKind { .. })),
-            "{refused:?}"
+            is_unsupported || matches!(rejected, Err(Error::WrongKind { .. })),
+            "{rejected:?}"
         );
     }
     assert_eq!(counts(&semaphore).await, (1, 1, 2));

@@ -1,4 +1,4 @@
-//! A keeper with thousands of holds closes.
+//! Tests closing a keeper that has thousands of holds.
 
 use std::time::{Duration, Instant};
 
@@ -21,16 +21,16 @@ async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
 }
 
 /// Takes `count` holds, and closes while `relay` is silent. The releases must go on afterwards.
-async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, relay: &Relay) {
-    let (limit, began) = (Duration::from_secs(1), Instant::now());
+async fn closes_within_its_timeout(keeper: Keeper, other: Keeper, count: usize, relay: &Relay) {
+    let (timeout, began) = (Duration::from_secs(1), Instant::now());
     let guards = hold(&keeper, count).await;
     // Work for each hold is slow on a slow machine, but not slower than acquiring it.
-    let allowance = began.elapsed().max(limit);
+    let allowance = began.elapsed().max(timeout);
 
     relay.hold();
     let began = Instant::now();
-    let report = keeper.close_within(limit).await;
-    assert_in_time!(began.elapsed() < limit + allowance, "{:?}", began.elapsed());
+    let report = keeper.close_within(timeout).await;
+    assert_in_time!(began.elapsed() < timeout + allowance, "{:?}", began.elapsed());
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (0, count));
 
     relay.release();
@@ -44,7 +44,7 @@ async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, re
 }
 
 #[test(paused)]
-async fn closing_keeps_its_limit_on_the_embedded_engine() {
+async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let (_guards, began) = (hold(&keeper, 10_000).await, tokio::time::Instant::now());
@@ -55,17 +55,17 @@ async fn closing_keeps_its_limit_on_the_embedded_engine() {
 }
 
 #[test(long, multi_thread)]
-async fn closing_keeps_its_limit_on_redis() {
+async fn closing_keeps_its_timeout_on_redis() {
     let server = RedisServer::start();
     let relay = Relay::start(server.address());
     let keeper = Keeper::connect(&format!("redis://{}", relay.address())).await.unwrap();
     let other = Keeper::connect(&server.url()).await.unwrap();
-    closes_within_its_limit(keeper, other, 10_000, &relay).await;
+    closes_within_its_timeout(keeper, other, 10_000, &relay).await;
 }
 
 #[test(multi_thread, long = [Store::Etcd.into(), Store::ZooKeeper.into(), SessionStore::Postgres])]
-async fn closing_keeps_its_limit_on(store: SessionStore) {
+async fn closing_keeps_its_timeout_on(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = (site.relayed(crate::fixture::LASTING).await, site.keeper().await);
-    closes_within_its_limit(keeper, other, 600, &site.relay).await;
+    closes_within_its_timeout(keeper, other, 600, &site.relay).await;
 }

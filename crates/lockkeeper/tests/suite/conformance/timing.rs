@@ -1,4 +1,4 @@
-//! Exact times for the cases in virtual time, and the order of events for those on real servers.
+//! Helpers for the conformance cases. They check exact times in virtual time, and order the events on real servers.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -22,12 +22,12 @@ pub(super) fn assert_just_expired(began: Instant, length: Duration) {
     );
 }
 
-/// Asserts that `call` times out after exactly `limit`, and says so. Returns the name that the error reports.
-pub(super) async fn times_out<T: Debug>(limit: Duration, call: impl Future<Output = Result<T, Error>>) -> String {
+/// Asserts that `call` times out after exactly `timeout`, and says so. Returns the name that the error reports.
+pub(super) async fn times_out<T: Debug>(timeout: Duration, call: impl Future<Output = Result<T, Error>>) -> String {
     let began = Instant::now();
     match soon("a timeout", call).await {
         Err(Error::TimedOut { name, waited, .. }) => {
-            assert_eq!((waited, began.elapsed()), (limit, limit));
+            assert_eq!((waited, began.elapsed()), (timeout, timeout));
             name
         }
         other => panic!("{other:?}"),

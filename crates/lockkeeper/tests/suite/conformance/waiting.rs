@@ -65,8 +65,8 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
 async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     let ((first, second), started) = (stage.two("separate").await, Instant::now());
     let _guard = first.lease(Lease::fixed(ms(700))).lock().await.unwrap();
-    let patient = second.lease(Lease::fixed(ms(200))).max_wait(Duration::from_secs(5));
-    let got = patient.lock().await.expect("the wait is not capped by the lease");
+    let long_waiter = second.lease(Lease::fixed(ms(200))).max_wait(Duration::from_secs(5));
+    let got = long_waiter.lock().await.expect("the wait is not capped by the lease");
     assert_just_expired(started, ms(700));
     // The whole lease, less the drift allowance and the margin.
     assert_eq!(got.remaining(), ms(200 - 4 - 20));
@@ -167,10 +167,10 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     let _guard = first.lock().await.unwrap();
     let polling = Polling::every(Duration::from_millis(20)).attempts(5);
     let started = Instant::now();
-    let refused = soon("giving up", second.polling(polling).lock()).await;
+    let failed = soon("giving up", second.polling(polling).lock()).await;
     assert!(
-        matches!(&refused, Err(Error::AttemptsExhausted { name, attempts: 5, .. }) if name == "polled"),
-        "{refused:?}"
+        matches!(&failed, Err(Error::AttemptsExhausted { name, attempts: 5, .. }) if name == "polled"),
+        "{failed:?}"
     );
     assert!(started.elapsed() >= Duration::from_millis(80));
 }

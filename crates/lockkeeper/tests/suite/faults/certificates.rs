@@ -17,7 +17,7 @@ fn run_for(identity: &Identity, script: &str) {
     assert!(output.status.success(), "{script}: {output:?}");
 }
 
-/// OpenSSL marks such a certificate as an authority, which rustls refuses from a server.
+/// OpenSSL marks such a certificate as an authority, which rustls rejects from a server.
 fn self_signed(options: &str) -> Identity {
     let identity = Identity::self_signed(&[]);
     let request = format!("openssl req -x509 -key $KEY -out $CERT -subj /CN=store.test {options}");

@@ -1,4 +1,5 @@
-//! Runs each procedure once to count its replies, and then once more for each of them, which is lost.
+//! Loses each reply of a procedure in turn. A first run counts the replies. The procedure then runs once more for each
+//! reply, and that reply is lost.
 //!
 //! Leases and sessions outlast the test, so no expiry hides what a procedure leaves behind. etcd's move to a new lease
 //! needs an election, and is in `session/etcd/members.rs`.

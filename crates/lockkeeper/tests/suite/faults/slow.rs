@@ -1,4 +1,4 @@
-//! The drivers on a server that needs longer than the response limit for each request.
+//! The drivers on a server that needs longer than the response timeout for each request.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};

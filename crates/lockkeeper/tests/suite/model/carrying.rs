@@ -1,4 +1,5 @@
-//! Work that outlives its caller, and the single result of work under a lock.
+//! Tests running work under a lock: work that continues after its caller is cancelled, and which result the call
+//! returns when the work fails or the lock is lost.
 
 use std::future::pending;
 use std::time::Duration;

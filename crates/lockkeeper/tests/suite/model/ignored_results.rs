@@ -1,4 +1,4 @@
-//! The compiler warns of each result that hides a failure, or that ends a hold if it is dropped.
+//! Tests that the compiler warns about an unused result, if ignoring that result would hide a failure or end a hold.
 
 #![deny(unfulfilled_lint_expectations)]
 

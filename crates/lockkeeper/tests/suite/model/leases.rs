@@ -9,7 +9,7 @@ use crate::fixture::spawn;
 
 /// After waiting for 20 s, the waiter still gets its full lease of 12 s. From bsm/redislock#74.
 #[test(paused)]
-async fn a_patient_waiter_gets_its_whole_lease() {
+async fn a_long_waiter_gets_its_whole_lease() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let second = Duration::from_secs(1);
@@ -50,8 +50,8 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let names: Vec<_> = (0..30).map(|number| format!("order:{number}")).collect();
     let _guard = peer.multi_mutex(&names).lock().await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let limit = Duration::from_secs(2);
-    let wait = async |name: &str| keeper.mutex(name).max_wait(limit).lock().await.unwrap_err();
+    let timeout = Duration::from_secs(2);
+    let wait = async |name: &str| keeper.mutex(name).max_wait(timeout).lock().await.unwrap_err();
     for error in join_all((0..30).map(|_| wait("order:1"))).await {
         let text = error.to_string();
         assert!(
@@ -66,6 +66,6 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let is_named = |error: &Error| matches!(error, Error::TimedOut { held_by: Some(_), .. });
     let errors = join_all(names.iter().map(|name| wait(name))).await;
     assert_eq!(errors.into_iter().filter(is_named).count(), 10);
-    let several = keeper.multi_mutex(["free", "order:2"]).max_wait(limit);
+    let several = keeper.multi_mutex(["free", "order:2"]).max_wait(timeout);
     assert!(is_named(&several.lock().await.unwrap_err()));
 }

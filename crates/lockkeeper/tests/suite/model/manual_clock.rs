@@ -72,7 +72,7 @@ async fn a_waiter_acquires_when_the_lease_expires() {
 }
 
 #[test(on = BothRuntimes)]
-async fn a_wait_limit_ignores_real_time() {
+async fn a_wait_timeout_ignores_real_time() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
     let waiter = spawn(async move { keeper.mutex("seat").max_wait(5 * MS).lock().await });
@@ -182,7 +182,7 @@ async fn a_task_can_advance_past_a_future_that_is_not_polled() {
 }
 
 #[test(on = BothRuntimes)]
-async fn a_blocking_caller_acquires_before_its_limit() {
+async fn a_blocking_caller_acquires_before_its_timeout() {
     // Created outside a runtime, the keepers have threads of their own.
     let (clock, keeper, peer) = std::thread::spawn(two_processes).join().unwrap();
     let _crashed = peer.mutex("seat").lease(Lease::fixed(MINUTE)).lock().await.unwrap();
@@ -202,8 +202,8 @@ async fn a_blocking_caller_acquires_before_its_limit() {
 }
 
 #[test]
-async fn a_real_server_is_refused() {
+async fn a_real_server_is_rejected() {
     let url = format!("redis://{}", lockkeeper_testkit::free_address());
-    let refused = Keeper::builder().clock(ManualClock::new()).connect(&url).await;
-    assert!(refused.unwrap_err().to_string().contains("embedded"));
+    let rejected = Keeper::builder().clock(ManualClock::new()).connect(&url).await;
+    assert!(rejected.unwrap_err().to_string().contains("embedded"));
 }

@@ -14,7 +14,7 @@ async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
     let polling = keeper.mutex("seat").polling(Polling::every(HOUR));
-    // One poll is refused and enqueues the caller. It is dropped before the dispatcher runs.
+    // One poll finds the lock busy and enqueues the caller. It is dropped before the dispatcher runs.
     tokio::select! {
         biased;
         _ = polling.lock() => panic!("it is held"),

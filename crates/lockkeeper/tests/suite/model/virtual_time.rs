@@ -63,14 +63,14 @@ async fn the_holder_stops_before_the_key_expires() {
 }
 
 #[test(paused)]
-async fn a_wait_takes_exactly_its_budget() {
+async fn a_wait_takes_exactly_its_timeout() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let _guard = keeper.mutex("budget").lock().await.unwrap();
     for mutex in [keeper.mutex("budget"), other.mutex("budget")] {
         let started = Instant::now();
-        let refused = mutex.max_wait(90 * SECOND).lock().await;
-        assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+        let timed_out = mutex.max_wait(90 * SECOND).lock().await;
+        assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
         let waited = started.elapsed();
         assert!(
             waited >= 90 * SECOND && waited < 90 * SECOND + Duration::from_millis(3),
@@ -95,10 +95,10 @@ async fn polling_pauses_as_configured() {
     let _guard = keeper.mutex("polled").lock().await.unwrap();
     let started = Instant::now();
     let polling = Polling::every(10 * SECOND).attempts(4);
-    let refused = other.mutex("polled").polling(polling).lock().await;
+    let failed = other.mutex("polled").polling(polling).lock().await;
     assert!(
-        matches!(refused, Err(Error::AttemptsExhausted { attempts: 4, .. })),
-        "{refused:?}"
+        matches!(failed, Err(Error::AttemptsExhausted { attempts: 4, .. })),
+        "{failed:?}"
     );
     // Three pauses, each with up to a tenth of jitter.
     assert!(
@@ -246,7 +246,7 @@ async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
         .await
         .unwrap();
     let started = Instant::now();
-    // An expiring permit sends no signal. The waiter's refusal included the expiry time.
+    // An expiring permit sends no signal. The waiter's busy reply included the expiry time.
     let got = other.semaphore("permits").acquire().await.unwrap();
     let waited = started.elapsed();
     assert!(

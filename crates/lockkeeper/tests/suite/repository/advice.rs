@@ -1,4 +1,4 @@
-//! No message or page advises what can give two holders.
+//! Checks that no message or page of documentation gives advice that could lead to two holders of one lock.
 //!
 //! A client that moves to a new name no longer excludes those that keep the old one. Removing a key or a schema frees
 //! locks whose holders go on working.

@@ -1,4 +1,5 @@
-//! Checks that no `select!` in the simulated sources is left to chance. `clippy.toml` forbids the other sources of it.
+//! Checks that every `select!` in the simulated sources is `biased`, so that a seed replays a run exactly.
+//! `clippy.toml` forbids the other sources of randomness.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Reads the functions and constants of the tests from their sources, which `rustfmt` has laid out.
+//! Extracts functions and constants from the source text of the tests. It relies on the layout that `rustfmt` produces.
 
 use std::fs;
 use std::path::{Path, PathBuf};

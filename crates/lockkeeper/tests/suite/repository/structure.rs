@@ -1,5 +1,5 @@
-//! Checks the library's sources for duplicate type names, import cycles and retired words, and the
-//! programs' sources for import cycles.
+//! Checks the library's sources for duplicate type names, import cycles and retired words, and the CLI's sources for
+//! import cycles.
 //!
 //! The sources are read as text and must be formatted by `rustfmt`. Tests and the simulation are not checked.
 
@@ -221,7 +221,7 @@ fn the_library_has_no_import_cycle() {
 }
 
 #[test]
-fn the_program_has_no_import_cycle() {
+fn the_cli_has_no_import_cycle() {
     assert_no_import_cycle("crates/lockkeeper-cli");
 }
 

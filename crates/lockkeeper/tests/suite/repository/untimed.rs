@@ -1,7 +1,8 @@
-//! The tests of the lanes `wire` and `stores` do not depend on how long anything takes.
+//! Checks that the tests of the lanes `wire` and `stores` do not depend on how long anything takes.
 //!
-//! This reads each such test, and the functions that it calls. A line that only looks timed, such as a lease that is
-//! refused, follows a comment that starts with `// untimed:` and gives the reason.
+//! The check reads the source of each such test, and of the functions that it calls. Some lines only look as if they
+//! depended on time, such as a short lease that the client rejects. To exempt such a line, put a comment before it that
+//! starts with `// untimed:` and gives the reason.
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +23,7 @@ const PROGRAMS: [&str; 7] = [
 
 /// The default lease.
 const LEASE: Duration = Duration::from_secs(30);
-/// A time limit of this length only ends a test that hangs.
+/// A timeout of this length only ends a test that hangs.
 const WATCHDOG: Duration = Duration::from_secs(10);
 
 /// The texts that a duration follows, and the shortest one that is allowed there.
@@ -80,7 +81,7 @@ fn offence(line: &str, item: &Item, all: &[Item]) -> Option<&'static str> {
             rest = rest.split_once("\", ")?.1;
         }
         let is_short = duration(rest, item, all).is_none_or(|length| length < *shortest);
-        (is_short && !start.ends_with(is_word)).then_some("has a short or unknown lease or limit")
+        (is_short && !start.ends_with(is_word)).then_some("has a short or unknown lease or timeout")
     })
 }
 

@@ -2,7 +2,7 @@
 
 mod confirming;
 mod connecting;
-mod lanes;
+mod connection_kinds;
 mod late;
 mod layout;
 mod optimistic;

@@ -13,8 +13,8 @@ use crate::fixture::{
 const NAME: &str = "held";
 const RESPONSE_TIMEOUT: Duration = ms(700);
 
-/// A revocation repeats its release after at most 10 ms, and again after at most 20 ms.
-const TWO_REPEATS: Duration = ms(35);
+/// A revocation retries its release after at most 10 ms, and again after at most 20 ms.
+const TWO_RETRIES: Duration = ms(35);
 
 #[derive(Clone, Copy, Debug)]
 enum Held {
@@ -83,8 +83,8 @@ async fn drop_while_held(layout: Layout, held: Held) {
         // The call is dropped, but its request is still in flight.
         is_free(&other, &call).await;
         rule.release();
-        // The delayed request may still run. The next repeat of the release undoes it.
-        sleep(TWO_REPEATS).await;
+        // The delayed request may still run. The next retry of the release undoes it.
+        sleep(TWO_RETRIES).await;
         is_free(&other, &call).await;
         is_free(&mutex, &call).await;
         sleep(RESPONSE_TIMEOUT).await;
@@ -123,14 +123,14 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         assert!(waiting.await.unwrap_err().is_cancelled());
         is_free(&other, &held).await;
         rule.release();
-        sleep(TWO_REPEATS).await;
+        sleep(TWO_RETRIES).await;
         is_free(&mutex, &held).await;
         bed.nothing_left().await;
         assert_eq!(client.close().await.unconfirmed, [""; 0]);
     }
 }
 
-/// The waiter is dropped in each millisecond of its refusal, its subscription, its second attempt and its grant.
+/// The waiter is dropped in each millisecond of its busy reply, its subscription, its second attempt and its grant.
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_dropped_at_any_time_leaves_nothing(layout: Layout) {
     for (freed, dropped) in [0, 3, 5, 7]

@@ -99,8 +99,8 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     for hours in [0, 1, 24] {
         late.put_forward(secs(hours * 3600));
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
-        let (refused, took) = timed(second.clone().max_wait(ms(50)).lock()).await;
-        assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+        let (timed_out, took) = timed(second.clone().max_wait(ms(50)).lock()).await;
+        assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
         assert_eq!(took, ms(50));
     }
     assert_eq!(guard.state(), HoldState::Held);

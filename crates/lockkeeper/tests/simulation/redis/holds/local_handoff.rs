@@ -288,23 +288,24 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     }
 }
 
-/// Callers queue behind a direct attempt that is in flight. It is refused, and its caller then waits or gives up.
+/// Callers queue behind a direct attempt that is in flight. It finds the lock busy, and its caller then waits or gives
+/// up.
 #[test(paused, model = LAYOUTS)]
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
-    for is_patient in [true, false] {
+    for first_waits in [true, false] {
         let bed = Bed::new(layout);
         let client = bed.client();
         let mutex = client.mutex("queue");
         let guard = bed.client().mutex("queue").lock().await.unwrap();
         let held = client.link.on(acquires("queue")).nth(1).hold_replies();
-        let impatient = mutex.clone().polling(Polling::every(ms(10)).attempts(1));
-        let first = queued(if is_patient { &mutex } else { &impatient });
+        let single_attempt = mutex.clone().polling(Polling::every(ms(10)).attempts(1));
+        let first = queued(if first_waits { &mutex } else { &single_attempt });
         held.fired().await;
         let mut queue: Vec<Locking<'_>> = (0..2).map(|_| queued(&mutex)).collect();
         // Let the dispatcher see the direct attempt and wait for its result.
         sleep(ms(50)).await;
         held.release();
-        if is_patient {
+        if first_waits {
             queue.insert(0, first);
         } else {
             let ended = soon("the only attempt", first).await;

@@ -1,4 +1,5 @@
-//! Ownership belongs to the guard, and ends with it. Waiting and lease are separate.
+//! Tests that a lock is owned by its guard and is released with it, and that the wait timeout and the lease are
+//! independent.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
     let mutex = bed.client().mutex("one-thread");
     let (first, _) = locking(&mutex).await.unwrap().unwrap();
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
-    let (refused, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
-    assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+    let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(took, ms(100));
     let mut second = Box::pin(mutex.lock());
     assert!(timeout(secs(60), &mut second).await.is_err(), "task 2 waits");

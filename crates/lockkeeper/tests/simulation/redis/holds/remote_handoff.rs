@@ -24,7 +24,7 @@ fn queue_length(bed: &Bed) -> usize {
     bed.server().members(&format!("lockkeeper_queue:{{{NAME}}}")).len()
 }
 
-/// Starts a waiter, which is queued after a refusal, a subscription and a second refusal.
+/// Starts a waiter, which is queued after a busy reply, a subscription and a second busy reply.
 async fn enqueue(bed: &Bed, mutex: &Mutex) -> Waiter {
     let (ahead, waiter) = (queue_length(bed), locking(mutex));
     sleep(ROUND_TRIP * 4).await;
@@ -264,7 +264,7 @@ async fn a_stale_handoff_message_is_ignored() {
     guard.unlock().await.unwrap();
 }
 
-/// By the server's clock, the refusal then seems older than the hand-off that has expired before it.
+/// By the server's clock, the busy reply then seems older than the hand-off that has expired before it.
 #[test(paused)]
 async fn an_expired_handoff_is_ignored_although_the_clock_has_stepped_back() {
     let (bed, guard) = held().await;
@@ -303,7 +303,7 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
     sleep(ROUND_TRIP).await;
     assert_eq!(queue_length(&bed), 1, "the late request has run");
     sleep(ms(20)).await;
-    assert_eq!(queue_length(&bed), 0, "the release was repeated");
+    assert_eq!(queue_length(&bed), 0, "the release was retried");
     guard.unlock().await.unwrap();
 }
 
@@ -313,12 +313,12 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms
     let (bed, guard) = held().await;
     let gone = enqueue(&bed, &bed.client().mutex(NAME)).await;
     let waiter = enqueue(&bed, &bed.client().mutex(NAME)).await;
-    let passing = spawn(pass(guard, waiter));
+    let handoff_task = spawn(pass(guard, waiter));
     sleep(ms(departs_after_ms)).await;
     gone.abort();
     // If the caller already has the lock, this drops its guard.
     drop(gone);
-    let (guard, took) = passing.await.unwrap();
+    let (guard, took) = handoff_task.await.unwrap();
     assert_eq!(took, ms(departs_after_ms) + ROUND_TRIP);
     guard.unlock().await.unwrap();
     bed.nothing_left().await;
@@ -328,8 +328,8 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms
 #[test(paused)]
 async fn a_name_cannot_share_the_queue_of_another() {
     let (bed, _guard) = held().await;
-    let refused = bed.client().mutex(&format!("{{{NAME}}}")).lock().await;
-    lockkeeper_testkit::assert_invalid(refused, "name: it would share");
+    let rejected = bed.client().mutex(&format!("{{{NAME}}}")).lock().await;
+    lockkeeper_testkit::assert_invalid(rejected, "name: it would share");
 }
 
 /// Nothing renews a grant that its caller has not picked up, so the silence says nothing about the server.

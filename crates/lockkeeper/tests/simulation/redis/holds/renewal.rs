@@ -31,13 +31,13 @@ async fn hold(client: &Client, name: &str, lease: Duration) -> MutexGuard {
 
 /// From redisson/redisson#775.
 #[test(paused, model = LAYOUTS)]
-async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
+async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
     let bed = Bed::new(layout);
     let (client, other) = (bed.client_within(ms(150)), bed.client().mutex("stalled"));
     let guard = hold(&client, "stalled", LEASE).await;
     let stall = client.link.on(renewals("stalled")).hold_requests();
     stall.fired().await;
-    // The first renewal fails at the response limit. The hold is doubtful from half of its lease.
+    // The first renewal fails at the response timeout. The hold is doubtful from half of its lease.
     stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
     stays(HoldState::Doubtful, &guard, &other, ms(50)).await;
     assert_eq!(stall.times_fired(), 2);

@@ -18,7 +18,7 @@ async fn a_try_ends_although_an_unlock_is_not_polled() {
     assert!(poll!(&mut unlocking).is_pending());
     let (tried, took) = timed(mutex.try_lock()).await;
     assert!(tried.is_err(), "{tried:?}");
-    assert_eq!(took, secs(2), "the response limit");
+    assert_eq!(took, secs(2), "the response timeout");
     slow.release();
     assert_eq!(unlocking.await, Ok(Unlocked::Ended));
     drop(mutex.try_lock().await.unwrap());
@@ -41,7 +41,7 @@ async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let freed = Instant::now();
     held.unlock().await.unwrap();
     let (_guard, got) = timed(behind).await.0.unwrap().unwrap();
-    assert_eq!(got - freed, ROUND_TRIP * 3, "a refusal, a subscription and an acquire");
+    assert_eq!(got - freed, ROUND_TRIP * 3, "a busy reply, a subscription and an acquire");
 }
 
 #[test(paused)]
@@ -52,7 +52,7 @@ async fn a_frozen_server_does_not_withhold_the_result() {
         bed.network.freeze(0);
         async { Ok::<_, Error>(7) }
     });
-    // The release gets one response limit.
+    // The release gets one response timeout.
     assert_eq!(timed(carried).await, (Ok(7), ROUND_TRIP + secs(2)));
     bed.network.thaw(0);
     bed.nothing_left().await;

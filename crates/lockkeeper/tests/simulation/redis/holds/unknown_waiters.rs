@@ -1,4 +1,7 @@
-//! The native release of a holder that did not have to wait, and the waiters that have come since.
+//! Tests the release of a holder that does not know of its waiters.
+//!
+//! A holder that did not have to wait releases with plain Redis commands instead of a script. Waiters that have arrived
+//! since its acquire must still get the lock.
 
 use std::time::Duration;
 
@@ -70,7 +73,7 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
         assert_eq!((guard.unlock().await, lost.times_fired()), (Ok(expected), 1), "{case}");
         let (next, at) = soon("the lock", waiting).await.unwrap().unwrap();
         assert!(next.token() > token, "{case}");
-        // The response limit, and the longest pause of a poller.
+        // The response timeout, and the longest pause of a poller.
         assert!(at - began < secs(3), "{case}: {:?}", at - began);
         next.unlock().await.unwrap();
     }
@@ -90,7 +93,7 @@ async fn a_holder_that_has_waited_releases_in_one_request() {
 }
 
 #[test(paused)]
-async fn a_cancelled_unlock_is_repeated_in_one_request() {
+async fn a_cancelled_unlock_is_retried_in_one_request() {
     let bed = Bed::new(Layout::Redisson);
     let holder = bed.client();
     let guard = holder.mutex(NAME).lock().await.unwrap();

@@ -45,7 +45,7 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
 async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
     let left = bed.server().ttl(name).expect("still locked");
     let (guard, waited) = timed(bed.client().mutex(name).lock()).await;
-    // The TTL in a refusal is half a round trip old.
+    // The TTL in a busy reply is half a round trip old.
     let timed_retry = left + ROUND_TRIP / 2 + ms(1) + ROUND_TRIP;
     // In the plain layout, a regular poll may happen to arrive first.
     let earliest = if bed.layout == Layout::Plain { left } else { timed_retry };
@@ -84,7 +84,7 @@ async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     for waiter in &mut waiters {
         assert!(poll_immediate(waiter).await.is_none(), "it is held");
     }
-    // The first caller must read the refusal of its direct attempt.
+    // The first caller must read the busy reply to its direct attempt.
     assert!(tokio::time::timeout(ms(20), &mut waiters[0]).await.is_err());
     bed.network.clear_log();
     held.unlock().await.unwrap();

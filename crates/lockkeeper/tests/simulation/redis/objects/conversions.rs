@@ -22,7 +22,7 @@ impl Conversion {
 }
 
 /// A lost reply makes the client revoke the old owner id after the next conversion, repeatedly and for one response
-/// limit. Converting back meanwhile must not reuse that id.
+/// timeout. Converting back meanwhile must not reuse that id.
 #[test(paused)]
 async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
     let bed = bed();
@@ -145,8 +145,8 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     let answers = bed.network.on(Upgrade.requests()).hold_replies();
     let upgrading = spawn(reader.try_upgrade());
     answers.fired().await;
-    let refused = scope.read(&lock).await.unwrap_err();
-    assert!(refused.to_string().contains("during its upgrade"), "{refused}");
+    let rejected = scope.read(&lock).await.unwrap_err();
+    assert!(rejected.to_string().contains("during its upgrade"), "{rejected}");
     answers.release();
     assert_eq!(upgrading.await.unwrap().unwrap().unlock().await, Ok(Unlocked::Freed));
 }

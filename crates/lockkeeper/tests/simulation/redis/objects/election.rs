@@ -20,7 +20,7 @@ async fn a_lost_reply_costs_no_term() {
     assert_eq!(
         leader.unwrap().unwrap().term,
         Some(leadership.token()),
-        "the repeat got the same term"
+        "the retry got the same term"
     );
     client.link.on(releases("lost")).nth(1).black_hole();
     assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));

@@ -66,9 +66,9 @@ async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
     bed.server().set_items(NAME, vec!["data".to_owned()]);
     let mutex = bed.client().mutex(NAME);
     for mutex in [mutex.clone().max_wait(ms(300)), mutex] {
-        let (refused, took) = timed(mutex.lock()).await;
-        let Err(Error::WrongKind { wanted, .. }) = refused else {
-            panic!("{refused:?}")
+        let (rejected, took) = timed(mutex.lock()).await;
+        let Err(Error::WrongKind { wanted, .. }) = rejected else {
+            panic!("{rejected:?}")
         };
         assert_eq!((wanted, took), (ObjectKind::Mutex, ROUND_TRIP));
     }

@@ -88,16 +88,16 @@ async fn an_opening_is_not_covered_by_the_next_message() {
 /// A wait that expires during its last check reports a timeout, because the server was reachable.
 #[test(paused)]
 async fn a_last_check_without_time_left_is_no_outage() {
-    let (bed, limit, began) = (bed(), secs(2), Instant::now());
+    let (bed, timeout, began) = (bed(), secs(2), Instant::now());
     let latch = bed.client().latch("java");
-    let waiting = waiting_for_a_peer(&bed, latch.clone().max_wait(limit)).await;
+    let waiting = waiting_for_a_peer(&bed, latch.clone().max_wait(timeout)).await;
     let held = bed.network.on(operations("java")).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply.
-    sleep_until(began + limit - ms(100)).await;
+    sleep_until(began + timeout - ms(100)).await;
     bed.server().publish(CHANNEL, "1");
     let ended = soon("the end", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
-    assert_eq!((held.times_fired(), began.elapsed()), (1, limit));
+    assert_eq!((held.times_fired(), began.elapsed()), (1, timeout));
     // A longer silence is reported as unreachable.
     let (ended, took) = timed(latch.max_wait(ms(600)).wait()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");

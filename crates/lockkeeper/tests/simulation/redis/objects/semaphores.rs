@@ -27,7 +27,7 @@ async fn both_with(bed: &Bed, permits: u32) -> (Semaphore, lockkeeper::CountingS
 
 /// Many names under load, of both kinds. A missed signal would cost a re-check of 30 s. From redisson/redisson#3573.
 #[test(paused)]
-async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
+async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
     const NAMES: usize = 100;
     let bed = bed();
     let clients = [bed.client(), bed.client()];
@@ -96,8 +96,8 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
         bed.client().latch("open").max_wait(zero).wait().await,
         Ok(LatchEnd::Open)
     );
-    let refused = bed.client().semaphore("leased").max_wait(zero).acquire().await;
-    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let busy = bed.client().semaphore("leased").max_wait(zero).acquire().await;
+    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert_eq!(slow.times_fired(), 4);
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }

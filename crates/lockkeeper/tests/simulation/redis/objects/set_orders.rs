@@ -1,4 +1,4 @@
-//! Callers of several locks that meet other orders than their own.
+//! Tests sets of locks whose callers acquire the same locks in different orders, which could deadlock.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! All of several locks, and any one of several: their leases and costs, and a server that is slow or frozen.
+//! Tests acquiring all of several locks, or any one of them: the leases, the number of requests, and the effect of a
+//! slow or frozen server.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::time::sleep;
 use super::bed;
 use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, acquires, locking, ms, secs, soon, spawn, timed, until};
 
-const PATIENT: Duration = secs(180);
+const LONG_WAIT: Duration = secs(180);
 
 fn a_and_b(first: &Bed, second: &Bed) -> MultiLock {
     let (a, b) = (first.client().mutex("a"), second.client().mutex("b"));
@@ -27,7 +28,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     assert_eq!(took, secs(1));
     healthy.nothing_left().await;
 
-    let waiting = spawn(async move { both.max_wait(PATIENT).lock().await });
+    let waiting = spawn(async move { both.max_wait(LONG_WAIT).lock().await });
     until("the first member", || healthy.server().exists("a")).await;
     until("its release", || !healthy.server().exists("a")).await;
     frozen.network.thaw(0);
@@ -56,7 +57,7 @@ async fn a_short_wait_outlasts_a_shorter_outage() {
 async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     let (healthy, frozen) = (bed(), bed());
     // Nothing renews these, so only the release can find the loss.
-    let both = a_and_b(&healthy, &frozen).lease(Lease::fixed(PATIENT));
+    let both = a_and_b(&healthy, &frozen).lease(Lease::fixed(LONG_WAIT));
     let guard = both.lock().await.unwrap();
     healthy.server().remove("a");
     frozen.network.freeze(0);
@@ -66,7 +67,7 @@ async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     frozen.nothing_left().await;
 }
 
-#[test(paused, model = [Duration::ZERO, PATIENT])]
+#[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Duration) {
     let (near, far) = (bed(), bed());
     let short = near.client().mutex("a").lease(Lease::fixed(ms(700)));
@@ -89,7 +90,7 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     far.nothing_left().await;
 }
 
-#[test(paused, model = [Duration::ZERO, PATIENT])]
+#[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Duration) {
     let (near, far) = (bed(), bed());
     let (short, slow) = (near.client().mutex("a").lease(Lease::fixed(secs(1))), far.client());
@@ -134,7 +135,7 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     until("the first member", || bed.server().exists("a")).await;
     bed.server().remove("a");
     let thief = other.mutex("a").lock().await.unwrap();
-    // The first renewal finds the loss, before the patience ends.
+    // The first renewal finds the loss, before the set's hold time ends.
     sleep(ms(36)).await;
     held.unlock().await.unwrap();
     sleep(secs(1)).await;
@@ -185,8 +186,8 @@ async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
     let (client, other) = (bed.client(), bed.client());
     let _both = client.multi_mutex(["a", "b"]).layout(layout).lock().await.unwrap();
     for name in ["a", "b"] {
-        let refused = other.mutex(name).try_lock().await;
-        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+        let busy = other.mutex(name).try_lock().await;
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
 }
 
@@ -221,8 +222,8 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let _held = bed.client().multi_mutex(&names[1..]).lock().await.unwrap();
     let ids = bed.client().any_mutex(&names);
     bed.network.freeze(0);
-    let patient = ids.clone().max_wait(PATIENT);
-    let waiting = spawn(async move { patient.lock().await });
+    let long_waiter = ids.clone().max_wait(LONG_WAIT);
+    let waiting = spawn(async move { long_waiter.lock().await });
     let (ended, took) = timed(ids.clone().max_wait(secs(1)).lock()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
     assert_eq!(took, secs(1));

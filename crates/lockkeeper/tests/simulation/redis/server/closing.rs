@@ -104,9 +104,9 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
     assert!(took <= CLOSE_POLL, "{took:?}");
 }
 
-/// The caller's limit also bounds the removal of a queue entry. An entry that remains is reported.
+/// The caller's timeout also bounds the removal of a queue entry. An entry that remains is reported.
 #[test(paused)]
-async fn close_within_keeps_its_limit_despite_a_queue_entry() {
+async fn close_within_keeps_its_timeout_despite_a_queue_entry() {
     let bed = Bed::new(Layout::Redisson);
     let (client, other) = (bed.client(), bed.client());
     let held = other.fair_mutex("seat").lock().await.unwrap();
@@ -140,7 +140,7 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     assert_eq!((asked.map(drop), took), (Err(Error::Closed), Duration::ZERO));
 }
 
-/// `close` has its own time limit and reports what it could not release. From etcd-io/etcd#10111.
+/// `close` has its own timeout and reports what it could not release. From etcd-io/etcd#10111.
 #[test(paused)]
 async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let bed = Bed::new(Layout::Redisson);

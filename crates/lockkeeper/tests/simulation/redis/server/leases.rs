@@ -26,11 +26,11 @@ fn assert_no_lease<T>(outcome: Result<T, Error>, duration: Duration) {
 
 /// From redis/redis-py#4279.
 #[test(paused, model = LAYOUTS)]
-async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout: Layout) {
+async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout: Layout) {
     let bed = Bed::new(layout);
     let (client, other) = (bed.client(), bed.client());
     let mutex = client.mutex("lease");
-    let refused = [
+    let invalid_leases = [
         Duration::ZERO,
         Duration::from_nanos(1),
         Duration::from_micros(400),
@@ -42,7 +42,7 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
         secs(u64::MAX / 2),
         Duration::MAX,
     ];
-    for duration in refused {
+    for duration in invalid_leases {
         for lease in [Lease::fixed(duration), Lease::renewed(duration)] {
             assert_no_lease(mutex.clone().lease(lease).lock().await, duration);
             assert_no_lease(mutex.clone().lease(lease).try_lock().await, duration);
@@ -54,7 +54,7 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
 
     // An invalid extension must fail without ending the hold.
     let guard = mutex.lease(Lease::fixed(secs(20))).lock().await.unwrap();
-    for duration in refused {
+    for duration in invalid_leases {
         assert_no_lease(guard.extend(duration).await, duration);
     }
     assert_eq!(client.traffic("lease"), [1, 0, 0]);

@@ -17,7 +17,7 @@ use lockkeeper::Error;
 
 use crate::fixture::{secs, timed};
 
-/// The default response limit.
+/// The default response timeout.
 const RESPONSE_TIMEOUT: Duration = secs(2);
 
 /// Asserts that a call reports an unreachable server, and not contention. Returns how long it took.

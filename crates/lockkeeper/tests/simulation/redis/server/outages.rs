@@ -37,11 +37,11 @@ fn outages() -> impl Iterator<Item = (Outage, Layout)> {
 /// late, and the keeper recovers. From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 #[test(paused, model = outages())]
 async fn waits_end_on_time(row: (Outage, Layout)) {
-    let ((outage, layout), budget, limit) = (row, ms(900), ms(300));
+    let ((outage, layout), wait_timeout, request_timeout) = (row, ms(900), ms(300));
     let bed = Bed::new(layout);
-    let (client, holder) = (bed.client_within(limit), bed.client());
+    let (client, holder) = (bed.client_within(request_timeout), bed.client());
     let guard = holder.mutex("held").lease(Lease::fixed(secs(60))).lock().await.unwrap();
-    let mutex = |name: &str| client.mutex(name).max_wait(budget);
+    let mutex = |name: &str| client.mutex(name).max_wait(wait_timeout);
     let (held, free, tried) = (mutex("held"), mutex("free"), mutex("tried"));
     let zero = mutex("zero").max_wait(Duration::ZERO);
     let polled = mutex("polled").polling(Polling::every(ms(40)));
@@ -56,8 +56,8 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
         )
     });
     assert!(waited.is_err(), "{waited:?}");
-    assert_eq!([took, free, polled], [budget; 3]);
-    assert_eq!([tried, zero], [limit; 2]);
+    assert_eq!([took, free, polled], [wait_timeout; 3]);
+    assert_eq!([tried, zero], [request_timeout; 2]);
     bed.network.heal_all();
     let (again, took) = timed(client.mutex("afterwards").lock()).await;
     assert_eq!((again.unwrap().unlock().await, took), (Ok(Unlocked::Freed), ROUND_TRIP));
@@ -66,7 +66,7 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
     bed.nothing_left().await;
 }
 
-/// Pauses and slow answers are both charged to the budget. From redisson/redisson#5002.
+/// Pauses and slow replies both count towards the wait timeout. From redisson/redisson#5002.
 #[test(paused, model = LAYOUTS)]
 async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let bed = Bed::new(layout);
@@ -91,8 +91,8 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     assert!(waiting.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.server().channels(), [""; 0]);
-    let refused = waiter.mutex("left").try_lock().await.unwrap_err();
-    assert_eq!(refused.effect(), Effect::None);
+    let failed = waiter.mutex("left").try_lock().await.unwrap_err();
+    assert_eq!(failed.effect(), Effect::None);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     drop(holder.mutex("left").try_lock().await.expect("nobody else took it"));
     sleep(secs(60)).await;
@@ -102,8 +102,8 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
 /// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
 #[test(paused, model = LAYOUTS)]
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
-    let (bed, limit, wait) = (Bed::new(layout), ms(200), ms(400));
-    let (client, other) = (bed.client_within(limit), bed.client());
+    let (bed, request_timeout, wait) = (Bed::new(layout), ms(200), ms(400));
+    let (client, other) = (bed.client_within(request_timeout), bed.client());
     let held = other.mutex("typed").lock().await.unwrap();
     let mutex = client.mutex("typed").max_wait(wait);
     let busy = mutex.try_lock().await;
@@ -118,9 +118,9 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
 
     client.link.partition();
     assert_eq!(unreachable_after(mutex.lock()).await, wait);
-    assert_eq!(unreachable_after(mutex.try_lock()).await, limit);
-    assert_eq!(unreachable_after(client.inspect("typed")).await, limit);
-    assert_eq!(unreachable_after(client.force_unlock("typed")).await, limit);
+    assert_eq!(unreachable_after(mutex.try_lock()).await, request_timeout);
+    assert_eq!(unreachable_after(client.inspect("typed")).await, request_timeout);
+    assert_eq!(unreachable_after(client.force_unlock("typed")).await, request_timeout);
     let (left, expired) = (ours.remaining(), Err(Error::Lost(LossReason::DeadlinePassed)));
     let (extended, took) = timed(ours.extend(secs(3))).await;
     // The call gives up early if its next request would come after the deadline.

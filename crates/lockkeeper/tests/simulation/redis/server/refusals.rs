@@ -1,4 +1,4 @@
-//! Error replies from the server. A lasting one is reported at once, and a passing one is waited for.
+//! Tests error replies from the server. The client reports a lasting error at once, and retries after a transient one.
 
 use std::fmt::Debug;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, spawn, timed};
 
-const PASSING: [Refusal; 4] = [
+const TRANSIENT: [Refusal; 4] = [
     Refusal::ReadOnly,
     Refusal::NotReady,
     Refusal::Durability,
@@ -26,7 +26,7 @@ fn assert_refused<T: Debug>(outcome: Result<T, Error>, expected: Refusal) {
 }
 
 #[test(paused, model = [Refusal::OutOfMemory, Refusal::Permission, Refusal::ScriptMissing])]
-async fn a_lasting_refusal_is_reported_at_once_and_never_repeated(refusal: Refusal) {
+async fn a_lasting_refusal_is_reported_at_once_and_never_retried(refusal: Refusal) {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
     let held = client
@@ -49,8 +49,8 @@ async fn a_lasting_refusal_is_reported_at_once_and_never_repeated(refusal: Refus
 }
 
 /// Calls retry until the refusals end, and report them if they time out first.
-#[test(paused, model = PASSING)]
-async fn a_passing_refusal_is_waited_for(refusal: Refusal) {
+#[test(paused, model = TRANSIENT)]
+async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
     let held = client.mutex("held").lock().await.unwrap();
@@ -77,9 +77,9 @@ async fn a_passing_refusal_is_waited_for(refusal: Refusal) {
     bed.nothing_left().await;
 }
 
-/// A release that the server refuses has not happened. It is repeated, so the lock is free long before its lease ends.
-#[test(paused, model = PASSING)]
-async fn a_release_that_was_refused_is_repeated(refusal: Refusal) {
+/// A release that the server refuses has not happened. It is retried, so the lock is free long before its lease ends.
+#[test(paused, model = TRANSIENT)]
+async fn a_release_that_was_refused_is_retried(refusal: Refusal) {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
     let lock = async |name| {

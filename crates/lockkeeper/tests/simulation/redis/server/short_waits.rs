@@ -1,4 +1,4 @@
-//! A wait that is too short for a reply times out. It does not report an outage.
+//! Tests a wait timeout that is too short for any reply to arrive. The call must time out, and not report an outage.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
     assert_eq!(unreachable_after(wait_for(object, &client, ms(600))).await, ms(600));
 }
 
-/// A server that has answered during the wait is unreachable only after a response limit of silence.
+/// A server that has answered during the wait is unreachable only after a response timeout of silence.
 #[test(paused, model = [(400, false), (1_700, false), (2_100, true)])]
 async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
     let (bed, (silence, is_outage), wait) = (Bed::new(Layout::Redisson), row, secs(5));

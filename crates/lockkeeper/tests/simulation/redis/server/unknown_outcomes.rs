@@ -8,7 +8,7 @@ use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, re
 
 const MINUTE: Lease = Lease::fixed(secs(60));
 
-/// Asserts that a try fails at its response limit of 200 ms, and admits that it may have been granted.
+/// Asserts that a try fails at its response timeout of 200 ms, and admits that it may have been granted.
 async fn assert_try_is_unknown(client: &Client, name: &str) {
     let (outcome, took) = timed(client.mutex(name).lease(MINUTE).try_lock()).await;
     let error = outcome.unwrap_err();
@@ -61,7 +61,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     drop(other.mutex("slow").try_lock().await.unwrap());
 }
 
-/// The grant arrives after the call has already failed at its response limit. From leandromoreira/redlock-rb#76.
+/// The grant arrives after the call has already failed at its response timeout. From leandromoreira/redlock-rb#76.
 #[test(paused, model = LAYOUTS)]
 async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let bed = Bed::new(layout);
@@ -129,7 +129,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
 
 /// If the first release freed the lock, the retry finds nothing. The hold has then ended, and was not lost.
 #[test(paused, model = LAYOUTS)]
-async fn a_release_without_a_reply_is_repeated(layout: Layout) {
+async fn a_release_without_a_reply_is_retried(layout: Layout) {
     for (has_arrived, expected) in [(false, Unlocked::Freed), (true, Unlocked::Ended)] {
         let bed = Bed::new(layout);
         let client = bed.client_within(ms(200));
@@ -148,7 +148,7 @@ async fn a_release_without_a_reply_is_repeated(layout: Layout) {
 
 /// A lost renewal is retried within the lease. It never re-acquires a lock that is gone.
 #[test(paused, model = LAYOUTS)]
-async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layout) {
+async fn a_renewal_without_answer_is_retried_and_never_takes_again(layout: Layout) {
     let bed = Bed::new(layout);
     let (client, asked) = (bed.client_within(ms(150)), Instant::now());
     let mutex = client.mutex("renewed").lease(Lease::renewed(ms(1500)));
@@ -157,8 +157,8 @@ async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layo
     client.link.on(renewals("renewed")).swallow_reply_then_reset();
     sleep_until(asked + ms(900)).await;
     assert_eq!((guard.state(), client.traffic("renewed")), (HoldState::Held, [1, 2, 0]));
-    let repeated = client.link.calls(&renewals("renewed"))[1].at;
-    assert_eq!(guard.remaining(), repeated + trusted - bed.network.now());
+    let retried = client.link.calls(&renewals("renewed"))[1].at;
+    assert_eq!(guard.remaining(), retried + trusted - bed.network.now());
     bed.server().remove("renewed");
     assert_eq!(guard.lost().await, LossReason::GoneOnServer);
     sleep(secs(60)).await;

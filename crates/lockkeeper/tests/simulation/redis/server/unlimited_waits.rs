@@ -1,4 +1,4 @@
-//! A call without a wait limit reports a silent server after the configured time, at every stage of its wait.
+//! A call without a wait timeout reports a silent server after the configured time, at every stage of its wait.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use super::unreachable_after;
 use crate::fixture::{Bed, Client, locking, ms, secs};
 
 const LONG_TIMEOUT: Duration = secs(2);
-const LIMIT: Duration = ms(500);
+const SHORT_TIMEOUT: Duration = ms(500);
 
-fn impatient_client(bed: &Bed) -> Client {
+fn client_with_short_timeouts(bed: &Bed) -> Client {
     let options = ModelOptions {
-        response_timeout: LIMIT,
+        response_timeout: SHORT_TIMEOUT,
         ..ModelOptions::default()
     };
     bed.client_with(Keeper::builder().unreachable_after(LONG_TIMEOUT), options)
@@ -24,7 +24,7 @@ fn impatient_client(bed: &Bed) -> Client {
 #[test(paused)]
 async fn behind_a_release_that_is_never_answered() {
     let bed = Bed::new(Layout::Redisson);
-    let client = impatient_client(&bed);
+    let client = client_with_short_timeouts(&bed);
     let mutex = client.mutex("seat").lease(Lease::fixed(secs(60)));
     let guard = mutex.lock().await.unwrap();
     client.link.partition();
@@ -35,7 +35,7 @@ async fn behind_a_release_that_is_never_answered() {
 #[test(paused)]
 async fn at_a_lock_that_nobody_asked_for_before() {
     let bed = Bed::new(Layout::Redisson);
-    let client = impatient_client(&bed);
+    let client = client_with_short_timeouts(&bed);
     client.link.partition();
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(6)));
     assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
@@ -45,7 +45,7 @@ async fn at_a_lock_that_nobody_asked_for_before() {
 #[test(paused)]
 async fn long_after_an_outage() {
     let bed = Bed::new(Layout::Redisson);
-    let client = impatient_client(&bed);
+    let client = client_with_short_timeouts(&bed);
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(3)));
     client.link.partition();
     assert_eq!(
@@ -62,13 +62,13 @@ async fn long_after_an_outage() {
 #[test(paused)]
 async fn a_try_asks_while_a_subscription_hangs() {
     let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (impatient_client(&bed), bed.client());
+    let (client, other) = (client_with_short_timeouts(&bed), bed.client());
     let _held = other.mutex("seat").lock().await.unwrap();
     let hanging = client.link.on(Matcher::kind(CallKind::Subscribe)).black_hole();
     let _waiting = locking(&client.mutex("seat"));
     hanging.fired().await;
     client.link.partition();
-    // The queue reuses its last refusal for 100 ms.
+    // The queue reuses its last busy reply for 100 ms.
     sleep(ms(101)).await;
-    assert_eq!(unreachable_after(client.mutex("seat").try_lock()).await, LIMIT);
+    assert_eq!(unreachable_after(client.mutex("seat").try_lock()).await, SHORT_TIMEOUT);
 }

@@ -9,7 +9,7 @@ use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use redis::cmd;
 
-use super::cluster::patient_cluster;
+use super::cluster::tolerant_cluster;
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
 
@@ -126,7 +126,7 @@ async fn sentinels() {
 
 #[test(stores)]
 async fn a_cluster() {
-    let cluster = patient_cluster(2).await;
+    let cluster = tolerant_cluster(2).await;
     // A listing also finds the masters by itself.
     let mut scan = Keeper::connect_lazy(&cluster.url()).unwrap().scan("*").unwrap();
     assert!(scan.next().await.unwrap().is_none());
@@ -185,8 +185,8 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
     ] {
         vault.set(fault);
         // A panic may take long to print its backtrace.
-        let limit = if fault == "hang" { "2s" } else { "30s" };
-        let url = format!("{}?connect-timeout={limit}", server.url());
+        let timeout = if fault == "hang" { "2s" } else { "30s" };
+        let url = format!("{}?connect-timeout={timeout}", server.url());
         let error = builder.clone().connect(&url).await.unwrap_err();
         assert!(error.is_unreachable() && error.to_string().contains(message), "{error}");
     }
@@ -206,7 +206,7 @@ async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
     let vault = Vault::new("hang");
     let keeper = vault.builder().connect_lazy("redis+cluster://127.0.0.1:1").unwrap();
     let mutex = keeper.mutex("job");
-    // untimed: the call never ends, so any limit drops it.
+    // untimed: the call never ends, so any timeout drops it.
     assert!(tokio::time::timeout(BRIEFLY / 8, mutex.lock()).await.is_err());
     assert!(!keeper.close().await.timed_out);
     drop((keeper, mutex));

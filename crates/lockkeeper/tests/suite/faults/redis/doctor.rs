@@ -4,15 +4,15 @@ use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{ManagedRedis, RedisServer, Restriction, independent_masters, with_parameters};
 
-use super::cluster::patient_cluster;
+use super::cluster::tolerant_cluster;
 use crate::fixture::bed::CLOCK_KEY;
 
-/// The doctor takes its time limits from this one, and no stall of the machine outlasts it.
-pub(crate) const PATIENT: &str = "connect-timeout=20s";
+/// The doctor takes its timeouts from this one, and no stall of the machine outlasts it.
+pub(crate) const LONG_CONNECT: &str = "connect-timeout=20s";
 
 async fn diagnose(url: &str) -> Diagnosis {
     Keeper::builder()
-        .diagnose(&with_parameters(url, PATIENT), Some("shop:[order]"))
+        .diagnose(&with_parameters(url, LONG_CONNECT), Some("shop:[order]"))
         .await
         .unwrap()
         .into_vec()
@@ -79,7 +79,7 @@ async fn everything_works_on_one_server() {
 
 #[test(timed)]
 async fn everything_works_on_a_cluster() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     assert_healthy(&diagnose(&cluster.url()).await);
     assert_all_expires(cluster.nodes()).await;
 
@@ -118,7 +118,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let error = without_prefix.mutex("shop:order").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("?prefix="), "{error}");
 
-    let url = with_parameters(&url, PATIENT);
+    let url = with_parameters(&url, LONG_CONNECT);
     let foreign = Keeper::builder().diagnose(&url, Some("store:order")).await.unwrap();
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
@@ -165,7 +165,7 @@ async fn advance_mark(server: &RedisServer, key: &str) {
 /// Whether each diagnosis reports a mark that is a day ahead, and says what removing it does.
 async fn leading_marks(url: &str) -> Vec<bool> {
     let reports = Keeper::builder()
-        .diagnose(&with_parameters(url, PATIENT), None)
+        .diagnose(&with_parameters(url, LONG_CONNECT), None)
         .await
         .unwrap();
     let leads = |report: &Diagnosis| {
@@ -180,7 +180,7 @@ async fn a_mark_that_leads_the_clock_is_found_under_the_prefix() {
     let server = RedisServer::start();
     advance_mark(&server, &format!("{CLOCK_KEY}shop:")).await;
     let (bare, shop) = (server.url(), server.url() + "?prefix=shop:");
-    let keeper = Keeper::connect(&with_parameters(&bare, PATIENT)).await.unwrap();
+    let keeper = Keeper::connect(&with_parameters(&bare, LONG_CONNECT)).await.unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());
     assert_eq!(
         tokio::join!(leading_marks(&bare), leading_marks(&shop)),
@@ -197,8 +197,8 @@ async fn a_mark_that_leads_the_clock_is_found_on_its_node_of_a_quorum() {
 
 #[test(stores)]
 async fn a_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluster() {
-    let cluster = patient_cluster(2).await;
-    let keeper = Keeper::connect(&with_parameters(&cluster.url(), PATIENT))
+    let cluster = tolerant_cluster(2).await;
+    let keeper = Keeper::connect(&with_parameters(&cluster.url(), LONG_CONNECT))
         .await
         .unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());

@@ -7,7 +7,7 @@ use lockkeeper::{Error, Inspection, Keeper, ObjectKind, Scan};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
 use redis::cmd;
 
-use super::cluster::patient_cluster;
+use super::cluster::tolerant_cluster;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -181,7 +181,7 @@ async fn listing_scans_in_small_steps_and_never_uses_keys() {
 
 #[test(stores, multi_thread)]
 async fn every_master_of_a_cluster_is_listed() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();
     let mut guards = Vec::new();
     let mut shards = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Redis as providers sell it: behind one address that checks slots, behind a proxy, or with commands withheld.
+//! Tests managed Redis services, with local stand-ins: one address that checks cluster slots, a proxy, or a server with
+//! some commands disabled.
 //!
 //! The conformance cases run on these stand-ins too. The tests here need several names at once, or expect a refusal.
 

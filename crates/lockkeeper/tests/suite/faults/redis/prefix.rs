@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, LatchEnd, Verdict};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until, with_parameters};
 
-use super::doctor::PATIENT;
+use super::doctor::LONG_CONNECT;
 use crate::fixture::deployment::{Checkout, Topology};
 
 async fn connect(url: &str, prefix: &str) -> Keeper {
@@ -93,7 +93,7 @@ async fn the_doctor_tries_a_mutex_under_the_prefix() {
     // This user may use the trials' names only with the prefix.
     let rules = "on >secret +@all &* ~*shop:trial:* ~lockkeeper_*";
     let server = RedisServer::builder().user("app", rules).start();
-    let url = format!("redis://app:secret@{}?prefix=shop:&{PATIENT}", server.address());
+    let url = format!("redis://app:secret@{}?prefix=shop:&{LONG_CONNECT}", server.address());
     let report = Keeper::builder()
         .diagnose(&url, Some("trial"))
         .await

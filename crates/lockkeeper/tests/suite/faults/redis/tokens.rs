@@ -1,4 +1,5 @@
-//! The clock key: tokens rise although nothing stays for a name or a keeper.
+//! Tests the clock key, the shared key that remembers the latest time used for a fencing token. Tokens must rise
+//! although no key remains for a released name or a closed keeper.
 
 use futures_util::future::join_all;
 use lockkeeper::{Keeper, Layout, Lease, Token};

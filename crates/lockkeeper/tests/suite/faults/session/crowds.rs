@@ -1,4 +1,5 @@
-//! What hundreds of callers of one keeper cost the servers, and the keeper's heartbeat.
+//! Tests the load that hundreds of callers of one keeper put on the servers, and their effect on the keeper's
+//! heartbeat.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};

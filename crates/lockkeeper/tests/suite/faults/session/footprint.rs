@@ -1,4 +1,4 @@
-//! How much a keeper stores on the servers, and what is left after it.
+//! Tests how much a keeper stores on the servers, and what remains after the keeper has gone.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn lazy_site() -> (Site, Client) {
     (site, client)
 }
 
-async fn patient_keeper(url: &str) -> Keeper {
+async fn tolerant_keeper(url: &str) -> Keeper {
     let builder = Keeper::builder().record_process(false).unreachable_after(LONG_TIMEOUT);
     builder
         .connect(&with_parameters(url, "response-timeout=2s&connect-timeout=30s"))
@@ -76,7 +76,7 @@ fn assert_session_full(error: &Error) {
 async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     let (site, client) = lazy_site().await;
     let relay = &site.relay;
-    let keeper = patient_keeper(&site.relayed_url()).await;
+    let keeper = tolerant_keeper(&site.relayed_url()).await;
     let lock = async |group| keeper.multi_mutex(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
     relay.hold_replies();
@@ -120,7 +120,7 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
         client.mkdir(&site.root, &root).await.unwrap();
         client.create(&path, &[], &options).await.unwrap();
     }
-    let (keeper, other) = (patient_keeper(&site.url()).await, patient_keeper(&site.url()).await);
+    let (keeper, other) = (tolerant_keeper(&site.url()).await, tolerant_keeper(&site.url()).await);
     let use_once = async |name: String| keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
     let names = (0..300).map(|number| format!("row{number}"));
     join_all(
@@ -157,7 +157,7 @@ async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
         SessionStore::Consensus(Store::ZooKeeper) => lazy_site().map(|(site, client)| (site, Some(client))).await,
         _ => (Site::on(store).await, None),
     };
-    let keeper = patient_keeper(&site.url()).await;
+    let keeper = tolerant_keeper(&site.url()).await;
     let use_names = async |task: usize| {
         for round in 0..10 {
             let name = format!("{task}:{round}");

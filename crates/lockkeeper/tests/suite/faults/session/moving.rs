@@ -1,4 +1,4 @@
-//! Moving a name from Redis, in the stages that the guide describes.
+//! Tests migrating a lock from Redis to another store, in the stages that the guide describes.
 
 use std::sync::Mutex;
 

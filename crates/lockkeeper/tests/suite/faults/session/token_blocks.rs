@@ -13,7 +13,7 @@ const NAME: &str = "turns";
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
     let site = Site::on(store).await;
-    // The budget of local hand-off never ends on a clock that stands.
+    // The hand-off budget never ends on a stopped clock.
     let (clock, url) = (SteeredClock::running(), with_parameters(&site.url(), LASTING));
     clock.stop();
     let keeper = Keeper::builder().clock(clock).connect(&url).await.unwrap();

@@ -9,12 +9,12 @@ use lockkeeper_testkit::{RedisCluster, real_time, wait_until};
 use redis::cmd;
 use tokio::task::JoinSet;
 
-use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, patient_cluster, soon, steered_keeper};
+use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, tolerant_cluster, soon, steered_keeper};
 use crate::fixture::HOUR;
 
 #[test(stores, multi_thread)]
 async fn a_slot_that_moves_takes_its_locks_along() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let slot = cluster.slot("{moving}").await;
     let index = cluster.first_master_of(slot);

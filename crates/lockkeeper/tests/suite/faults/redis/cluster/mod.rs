@@ -14,11 +14,11 @@ use redis::cmd;
 use crate::fixture::HOUR;
 use crate::fixture::clock::SteeredClock;
 
-/// The time limit for a hung test. It allows for a failover of several seconds.
+/// The timeout for a hung test. It allows for a failover of several seconds.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// Masters without replicas, which do not take a stalled node for a failed one.
-pub(crate) async fn patient_cluster(masters: usize) -> RedisCluster {
+pub(crate) async fn tolerant_cluster(masters: usize) -> RedisCluster {
     RedisCluster::start_with(masters, false, |node| node.config("cluster-node-timeout", "10000")).await
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn exists(node: &RedisServer, key: &str) -> bool {
 /// With a single-server URL, a cluster node refuses most names. The error suggests the cluster URL.
 #[test(stores, multi_thread)]
 async fn a_cluster_node_behind_a_single_server_url_is_reported() {
-    let cluster = patient_cluster(2).await;
+    let cluster = tolerant_cluster(2).await;
     let keeper = Keeper::connect(&cluster.master(0).url()).await.unwrap();
     let name = name_on(&cluster, 1).await;
     let error = keeper.mutex(&name).try_lock().await.unwrap_err();
@@ -67,7 +67,7 @@ async fn a_cluster_node_behind_a_single_server_url_is_reported() {
 
 #[test(stores, multi_thread)]
 async fn every_name_is_locked_on_its_own_shard() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for number in 0..30 {
         let name = match number % 3 {
@@ -94,7 +94,7 @@ async fn every_name_is_locked_on_its_own_shard() {
 /// Helper keys share the slot of the name. From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
@@ -128,7 +128,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
 /// Redisson's testInCluster and the other read-write lock operations, on every shard.
 #[test(stores, multi_thread)]
 async fn read_write_locks_live_on_the_shard_of_their_name() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let ((first, clock), second) = (steered_keeper(&cluster).await, keeper(&cluster).await);
     let mut renewed = Vec::new();
     for index in 0..3 {
@@ -175,7 +175,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
 /// Redisson's layout has one exception: a latch whose name contains a hash tag. From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
@@ -255,7 +255,7 @@ pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
 #[test(long, multi_thread)]
 async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     const SLOTS: usize = 1_000;
-    let cluster = patient_cluster(1).await;
+    let cluster = tolerant_cluster(1).await;
     let keeper = keeper(&cluster).await;
     // The first renewal opens the renewal connection.
     let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(2)));
@@ -307,7 +307,7 @@ async fn names_in_slots_of_their_own(cluster: &RedisCluster, count: usize) -> Ve
 
 #[test(stores, multi_thread)]
 async fn one_seed_node_is_enough_and_none_is_an_error() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let url = format!("redis+cluster://127.0.0.1:1,{}", cluster.master(2).address());
     let keeper = Keeper::connect(&url).await.unwrap();
     for index in 0..3 {
@@ -335,7 +335,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
             "{bad}"
         );
     }
-    // A server without cluster mode is refused.
+    // A server without cluster mode is rejected.
     let alone = RedisServer::start();
     let url = format!("redis+cluster://{}", alone.address());
     assert!(matches!(Keeper::connect(&url).await, Err(Error::Refused { .. })));
@@ -343,7 +343,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
 
 #[test(stores)]
 async fn a_closed_connection_to_a_shard_brings_the_renewal_forward() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let mutex = keeper(&cluster).await.mutex("a").lease(Lease::renewed(HOUR));
     let guard = mutex.lock().await.unwrap();
     let master = cluster.master(cluster.first_master_of(cluster.slot("a").await));

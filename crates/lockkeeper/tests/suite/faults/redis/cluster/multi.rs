@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use lockkeeper_testkit::{RedisCluster, assert_invalid, wait_until};
 use redis::cmd;
 
-use super::{SOON, exists, keeper, listened, name_on, patient_cluster, soon};
+use super::{SOON, exists, keeper, listened, name_on, tolerant_cluster, soon};
 use crate::conformance::multi::overlap;
 use crate::fixture::spawn;
 
@@ -68,17 +68,17 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
 /// From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn one_busy_name_on_any_shard_leaves_the_others_free() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let names = names(&cluster).await;
     for (index, name) in names.iter().enumerate() {
         let single = second.mutex(name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
         let mut only = [false; 3];
         only[index] = true;
-        let refused = first.multi_mutex(&names).try_lock().await.unwrap_err();
+        let failed = first.multi_mutex(&names).try_lock().await.unwrap_err();
         assert!(
-            matches!(&refused, Error::Busy { name: busy, .. } if busy == name),
-            "{refused:?}"
+            matches!(&failed, Error::Busy { name: busy, .. } if busy == name),
+            "{failed:?}"
         );
         assert_eq!(held(&cluster, &names).await, only, "given back before the answer");
 
@@ -99,15 +99,15 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
 /// From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn another_kind_on_any_shard_is_reported_by_its_name() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let keeper = keeper(&cluster).await;
     let names = names(&cluster).await;
     for (index, name) in names.iter().enumerate() {
         let _: i64 = cluster.master(index).query(cmd("LPUSH").arg(name).arg("x")).await;
-        let refused = keeper.multi_mutex(&names).lock().await.unwrap_err();
+        let rejected = keeper.multi_mutex(&names).lock().await.unwrap_err();
         assert!(
-            matches!(&refused, Error::WrongKind { name: wrong, .. } if wrong == name),
-            "{refused:?}"
+            matches!(&rejected, Error::WrongKind { name: wrong, .. } if wrong == name),
+            "{rejected:?}"
         );
         let mut only = [false; 3];
         only[index] = true;
@@ -115,8 +115,8 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
         let _: i64 = cluster.master(index).query(cmd("DEL").arg(name)).await;
     }
     let none: [&str; 0] = [];
-    let refused = keeper.multi_mutex(none).try_lock().await.unwrap_err();
-    assert_invalid(Err::<(), _>(&refused), "at least one name");
+    let rejected = keeper.multi_mutex(none).try_lock().await.unwrap_err();
+    assert_invalid(Err::<(), _>(&rejected), "at least one name");
 }
 
 /// Sets that span shards neither deadlock nor livelock, in any order of names.
@@ -135,8 +135,8 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     // Drop the call at times from before its first request to after its last reply.
     for microseconds in (0..4_000).step_by(100) {
         let all = keeper.multi_mutex(&names).lease(Lease::fixed(SOON * 4));
-        let limit = Duration::from_micros(microseconds);
-        drop(tokio::time::timeout(limit, all.lock()).await);
+        let timeout = Duration::from_micros(microseconds);
+        drop(tokio::time::timeout(timeout, all.lock()).await);
     }
     all_become_free(&cluster, &names).await;
     let guard = soon("all of them", keeper.multi_mutex(&names).lock()).await.unwrap();
@@ -180,7 +180,7 @@ async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
 /// From mike-marcacci/node-redlock#64.
 #[test(stores, multi_thread)]
 async fn barriers_live_on_the_shards_of_their_names() {
-    let cluster = patient_cluster(3).await;
+    let cluster = tolerant_cluster(3).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;

@@ -53,7 +53,7 @@ async fn dropped_after<F: Future>(times: u32, future: F) -> Option<F::Output> {
             }
         }
     });
-    // untimed: the limit only chooses the point at which the future is dropped, and any point is right.
+    // untimed: the timeout only chooses the point at which the future is dropped, and any point is right.
     tokio::time::timeout(ms(30), polled).await.unwrap_or(None)
 }
 

@@ -1,4 +1,4 @@
-//! Naming holders: their process, the age of their hold, and whether they are connected.
+//! Tests what is reported about a holder: its process, the age of its hold, and whether it is connected.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The life of a hold, as far as it needs a real server. The simulation has the rest, in virtual time.
+//! The tests of a hold's life that need a real server. The simulation tests the rest, in virtual time.
 
 mod cancelled;
 mod holders;

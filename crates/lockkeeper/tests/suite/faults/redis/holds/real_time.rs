@@ -1,4 +1,4 @@
-//! What only a real clock shows: the keeper's thread, a dead connection, and the server's own expiry.
+//! Tests that need a real clock: the keeper's thread, a dead connection, and expiry on the server.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -41,7 +41,7 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
     let hole = bed.proxy().on(Matcher::any()).black_hole();
     hole.fired().await;
     let before = guard.remaining();
-    // Several times the response limit.
+    // Several times the response timeout.
     tokio::time::sleep(ms(350)).await;
     assert!(guard.remaining() < before, "nothing came through");
     hole.remove();

@@ -64,8 +64,8 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
     [
         ("dropped", |runtime| drop(runtime)),
         ("shut down in the background", Runtime::shutdown_background),
-        ("shut down with a limit", |runtime| {
-            // A shutdown that hangs until this limit meets the watchdog.
+        ("shut down with a timeout", |runtime| {
+            // A shutdown that hangs until this timeout meets the watchdog.
             runtime.shutdown_timeout(LONG_TIMEOUT * 2);
         }),
     ]
@@ -180,7 +180,7 @@ async fn a_guard_may_be_dropped_in_any_thread() {
 }
 
 #[test(multi_thread, wire)]
-async fn blocking_calls_in_async_code_are_refused() {
+async fn blocking_calls_in_async_code_are_rejected() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
     let mutex = keeper.mutex("blocking");
@@ -215,7 +215,7 @@ async fn blocking_calls_in_async_code_are_refused() {
 
 /// The same on a current-thread runtime, where a blocking call would hang for ever.
 #[test(wire)]
-async fn a_blocking_call_on_the_only_thread_is_refused() {
+async fn a_blocking_call_on_the_only_thread_is_rejected() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
     assert_invalid(keeper.mutex("only").blocking_lock(), "blocking inside async code");

@@ -1,4 +1,4 @@
-//! The mark of a job as Redis stores it, and on a server in trouble.
+//! Tests how Redis stores the mark of a job, including other data under its key, and replicas that must confirm it.
 
 use lockkeeper::{Error, Keeper, Layout, ObjectKind};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};

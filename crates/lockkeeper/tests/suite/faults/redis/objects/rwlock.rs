@@ -96,7 +96,7 @@ async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
         .query(cmd("HSET").arg("session").arg("user").arg("bob"))
         .await;
     let _: i64 = bed.server().query(cmd("EXPIRE").arg("session").arg(3600)).await;
-    let refused = bed.behind_proxy().await.force_unlock("session").await.unwrap_err();
-    assert!(matches!(refused, Error::WrongKind { .. }), "{refused}");
+    let rejected = bed.behind_proxy().await.force_unlock("session").await.unwrap_err();
+    assert!(matches!(rejected, Error::WrongKind { .. }), "{rejected}");
     assert!(bed.server().keys().await.iter().any(|key| key == "session"));
 }

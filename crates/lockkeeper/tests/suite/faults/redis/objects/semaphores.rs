@@ -1,4 +1,4 @@
-//! The scripts of semaphores and latches may run twice.
+//! Tests that the scripts of semaphores and latches are idempotent: a request that runs twice has one effect.
 
 use lockkeeper::{Layout, Semaphore};
 use lockkeeper_testkit::Matcher;

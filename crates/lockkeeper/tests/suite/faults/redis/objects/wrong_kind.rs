@@ -1,4 +1,4 @@
-//! One name, two kinds of object: a typed error, and nothing is changed.
+//! Tests using one name for two kinds of object. The call fails with `Error::WrongKind` and changes nothing.
 
 use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
@@ -25,7 +25,7 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 
 /// From redisson/redisson#4023.
 #[test(multi_thread, wire = LAYOUTS)]
-async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
+async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
     let makers = makers(layout);
@@ -42,16 +42,16 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
         }
         let before: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
         let mutex = bed.mutex(&keeper, "K");
-        for refused in [
+        for failed in [
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
             soon("a wait", mutex.clone().max_wait(HOUR).lock()).await.map(drop),
         ] {
             let Err(Error::WrongKind {
                 name, wanted, found, ..
-            }) = refused
+            }) = failed
             else {
-                panic!("{maker:?}: {refused:?}")
+                panic!("{maker:?}: {failed:?}")
             };
             assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
             assert_ne!(found, ObjectKind::Mutex);
@@ -103,7 +103,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
 
 /// From redisson/redisson#4023.
 #[test(multi_thread, stores = LAYOUTS)]
-async fn the_other_layout_is_refused_and_kept(layout: Layout) {
+async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
     let other_layout = match layout {
@@ -112,11 +112,11 @@ async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     };
     let guard = bed.mutex(&keeper, "shared").lock().await.unwrap();
     let twin = keeper.mutex("shared").layout(other_layout);
-    for refused in [
+    for rejected in [
         twin.try_lock().await,
-        soon("a refusal", twin.clone().max_wait(HOUR).lock()).await,
+        soon("a rejection", twin.clone().max_wait(HOUR).lock()).await,
     ] {
-        assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
+        assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
     }
     assert_eq!(bed.holder("shared").await.as_deref(), Some(guard.owner()));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

@@ -30,7 +30,7 @@ fn time_to_end(value: impl Send + 'static) -> Duration {
 }
 
 #[test(timed)]
-async fn the_end_of_a_thread_waits_for_the_limit_at_most() {
+async fn the_end_of_a_thread_waits_for_the_timeout_at_most() {
     let (_bed, _keeper, guard) = stuck(ms(300)).await;
     let waited = time_to_end(guard);
     assert!((ms(300)..SOON).contains(&waited), "{waited:?}");
@@ -91,7 +91,7 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
 }
 
 #[test(timed)]
-async fn the_limit_of_a_resignation_starts_after_the_margin() {
+async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_timeout(ms(500)));
     let keeper = builder.connect(&bed.server().url()).await.unwrap();
     let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();

@@ -1,4 +1,4 @@
-//! Grants, refusals and releases by majority, and their effect on each node.
+//! Tests how a majority grants a lock, finds it busy or releases it, and what each node stores afterwards.
 
 use lockkeeper::{Error, NodeOutcome, Unlocked};
 use lockkeeper_testkit::wait_until;

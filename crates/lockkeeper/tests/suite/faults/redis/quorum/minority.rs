@@ -69,8 +69,8 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too() {
         let other = soon("another lock", bed.mutex(&second, "other").lock()).await.unwrap();
         other.unlock().await.unwrap();
     }
-    let refused = soon("a refusal", bed.mutex(&second, "a").lease(LONG).try_lock()).await;
-    assert!(refused.unwrap_err().is_busy());
+    let busy = soon("a busy reply", bed.mutex(&second, "a").lease(LONG).try_lock()).await;
+    assert!(busy.unwrap_err().is_busy());
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();

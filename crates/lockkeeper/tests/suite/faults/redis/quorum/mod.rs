@@ -1,4 +1,4 @@
-//! Independent masters, of which a majority decides: real servers, each behind a proxy of its own.
+//! Tests the quorum engine on real servers: independent masters, each behind a proxy of its own.
 
 mod majority;
 mod minority;

@@ -75,10 +75,10 @@ async fn each_keeps_the_other_out(nodes: usize) {
     guard.unlock().await.unwrap();
     bed.everywhere("a", 0).await;
     assert!(peer.try_lock("a").await);
-    let refused = bed.mutex(&keeper, "a").try_lock().await;
+    let busy = bed.mutex(&keeper, "a").try_lock().await;
     assert!(
-        matches!(refused, Err(Error::Busy { time_left: Some(_), .. })),
-        "{refused:?}"
+        matches!(busy, Err(Error::Busy { time_left: Some(_), .. })),
+        "{busy:?}"
     );
     assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
     assert_eq!(peer.unlock("a").await, nodes);

@@ -8,7 +8,7 @@ use super::{THREE, up_for_a_day};
 use crate::fixture::{Bed, SOON, assert_unreachable, soon};
 
 #[test(stores, multi_thread)]
-async fn unsupported_objects_are_refused_before_anything_is_sent() {
+async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     let bed = Bed::from(THREE);
     let keeper = bed.behind_proxy().await;
     let sent = keeper.round_trips();
@@ -23,19 +23,19 @@ async fn unsupported_objects_are_refused_before_anything_is_sent() {
     let latch = keeper.latch("a");
     assert!(matches!(latch.try_set_count(3).await, Err(Error::Unsupported { .. })));
     assert!(matches!(latch.count().await, Err(Error::Unsupported { .. })));
-    fn refused<T: std::fmt::Debug>(outcome: Result<T, Error>) {
+    fn rejected<T: std::fmt::Debug>(outcome: Result<T, Error>) {
         let error = outcome.unwrap_err();
         assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
         assert!(error.to_string().contains("or one server"), "{error}");
     }
-    refused(keeper.semaphore("a").try_acquire().await);
-    refused(keeper.counting_semaphore("a").try_acquire(1).await);
-    refused(keeper.rwlock("a").try_read().await);
-    refused(keeper.rwlock("a").try_write().await);
-    refused(keeper.election("a").try_campaign().await);
-    refused(keeper.latch("a").count().await);
-    refused(keeper.barrier("a", 2).waiting().await);
-    refused(keeper.barrier("a", 2).wait().await);
+    rejected(keeper.semaphore("a").try_acquire().await);
+    rejected(keeper.counting_semaphore("a").try_acquire(1).await);
+    rejected(keeper.rwlock("a").try_read().await);
+    rejected(keeper.rwlock("a").try_write().await);
+    rejected(keeper.election("a").try_campaign().await);
+    rejected(keeper.latch("a").count().await);
+    rejected(keeper.barrier("a", 2).waiting().await);
+    rejected(keeper.barrier("a", 2).wait().await);
     assert_eq!(keeper.round_trips(), sent);
     assert!(
         bed.servers[0]
@@ -47,7 +47,7 @@ async fn unsupported_objects_are_refused_before_anything_is_sent() {
 }
 
 #[test(stores, multi_thread)]
-async fn nodes_that_make_no_majority_are_refused() {
+async fn nodes_that_make_no_majority_are_rejected() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let node = |index: usize| bed.proxies[index].url();
     for (nodes, fault) in [
@@ -56,8 +56,8 @@ async fn nodes_that_make_no_majority_are_refused() {
         (vec![node(0), node(1)], "odd number"),
         (vec![node(0), node(1), node(1)], "the same node twice"),
     ] {
-        let refused = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await;
-        lockkeeper_testkit::assert_invalid(refused, fault);
+        let rejected = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await;
+        lockkeeper_testkit::assert_invalid(rejected, fault);
     }
     let durable = [0, 1, 2].map(|index| node(index) + "?durable=true");
     let keeper = Keeper::connect(&format!("quorum:{}", durable.join(" "))).await.unwrap();

@@ -23,7 +23,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
 }
 
 #[test]
-async fn missing_credentials_are_refused_on_request() {
+async fn missing_credentials_are_rejected_on_request() {
     for url in [
         "redis://127.0.0.1",
         "rediss://cache.example:6380/1",

@@ -1,11 +1,12 @@
-//! No message depends on the password. Even a gap where it stood would reveal a short one.
+//! Tests that no error message depends on the password. Even blanking the password out could reveal a short one,
+//! because the gaps would show where its letters occur in the message.
 
 use lockkeeper::Keeper;
 use lockkeeper_testkit::RedisServer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpListener;
 
-use crate::faults::redis::doctor::PATIENT;
+use crate::faults::redis::doctor::LONG_CONNECT;
 
 #[test(wire)]
 async fn a_short_password_leaves_no_trace_in_a_refusal() {
@@ -13,7 +14,7 @@ async fn a_short_password_leaves_no_trace_in_a_refusal() {
         .user("app", "on >s >long-and-random +@all")
         .start();
     let refusal = async |password: &str| {
-        let url = format!("redis://app:{password}@{}?{PATIENT}", server.address());
+        let url = format!("redis://app:{password}@{}?{LONG_CONNECT}", server.address());
         let result = async { Keeper::connect(&url).await?.mutex("a").try_lock().await }.await;
         result.unwrap_err().to_string()
     };
@@ -26,7 +27,7 @@ async fn a_short_password_leaves_no_trace_in_a_refusal() {
 #[test(wire)]
 async fn a_refused_database_is_explained_despite_a_password() {
     let server = RedisServer::builder().password("e").start();
-    let url = format!("redis://:e@{}/99?{PATIENT}", server.address());
+    let url = format!("redis://:e@{}/99?{LONG_CONNECT}", server.address());
     let error = Keeper::connect(&url).await.unwrap_err();
     assert!(error.to_string().contains("DB index is out of range"), "{error}");
 }
@@ -34,7 +35,7 @@ async fn a_refused_database_is_explained_despite_a_password() {
 #[test(wire)]
 async fn a_reply_that_quotes_the_login_is_not_shown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("redis://app:can%27ary@{}?{PATIENT}", listener.local_addr().unwrap());
+    let url = format!("redis://app:can%27ary@{}?{LONG_CONNECT}", listener.local_addr().unwrap());
     let quote = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.read_u8().await.unwrap();

@@ -107,7 +107,7 @@ async fn a_missing_script_error_names_the_remedy() {
     let stats = server.command_stats().await;
     assert_eq!(
         stats["script|load"].rejected, 1,
-        "a refused load is not repeated: {stats:?}"
+        "a refused load is not retried: {stats:?}"
     );
 }
 

@@ -6,14 +6,14 @@ use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::{Value, cmd};
 
-use crate::faults::redis::doctor::PATIENT;
+use crate::faults::redis::doctor::LONG_CONNECT;
 
 /// These keys have random names, and belong to no lock.
 const SHARED: [&str; 2] = ["lockkeeper_probe:", "lockkeeper_process:"];
 
 /// Creates a user for a prefix, and returns its rule.
 async fn confine(server: &RedisServer, user: &str, prefix: &str) -> Result<String, Error> {
-    let url = format!("{}?prefix={prefix}&{PATIENT}", server.url());
+    let url = format!("{}?prefix={prefix}&{LONG_CONNECT}", server.url());
     let rule = Keeper::builder()
         .diagnose(&url, None)
         .await?
@@ -28,7 +28,7 @@ async fn confine(server: &RedisServer, user: &str, prefix: &str) -> Result<Strin
     Ok(rule)
 }
 
-/// Either a prefix is refused, or its user reaches nothing of the other tenant.
+/// Either a prefix is rejected, or its user reaches nothing of the other tenant.
 #[test(wire = ["tenant1: tenant12:", "tenant2 tenant23:"], stores = ["a: a:b:", "c: {c:d}:", "e: {e}:", "{f}: f:", "lockkeeper_queue: a:", "redisson_sc: a:", "t?: t1:"])]
 async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     let (own, other) = prefixes.split_once(' ').unwrap();
@@ -38,7 +38,7 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
         Err(Error::Invalid { .. }) if !["tenant1: tenant12:", "e: {e}:", "{f}: f:"].contains(&prefixes) => return,
         rules => rules.unwrap(),
     };
-    let url = format!("redis://other:secret@{}?prefix={other}&{PATIENT}", server.address());
+    let url = format!("redis://other:secret@{}?prefix={other}&{LONG_CONNECT}", server.address());
     let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
     let mut guards = Vec::new();
     for name in ["job", "{job}:1"] {
@@ -63,11 +63,11 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     assert!(keys.len() >= 8, "{keys:?}");
 
     let intruder = redis::Client::open(format!("redis://own:secret@{}", server.address())).unwrap();
-    let patient = redis::AsyncConnectionConfig::new()
+    let config = redis::AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(None);
     let mut intruder = intruder
-        .get_multiplexed_async_connection_with_config(&patient)
+        .get_multiplexed_async_connection_with_config(&config)
         .await
         .unwrap();
     let deletions = keys.iter().map(|key| cmd("DEL").arg(key).take());

@@ -91,7 +91,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
 }
 
 #[test(wire)]
-async fn an_untrusted_certificate_is_refused_with_advice() {
+async fn an_untrusted_certificate_is_rejected_with_advice() {
     needs!(Need::Tls);
     let (server, tls) = showing(|_| Identity::self_signed(&["localhost"]));
     // Neither the system's authorities nor the private one signed it.
@@ -103,7 +103,7 @@ async fn an_untrusted_certificate_is_refused_with_advice() {
         assert_eq!(fault, "unknown issuer", "{text}");
         assert!(text.contains("tls-ca=FILE") && text.contains("localhost"), "{text}");
     }
-    // A certificate from a private authority is refused unless that authority is configured.
+    // A certificate from a private authority is rejected unless that authority is configured.
     let (server, tls) = start();
     let (fault, _) = fault_of(&url_of(&server, "localhost", &[tls.client.parameters()])).await;
     assert_eq!(fault, "unknown issuer");

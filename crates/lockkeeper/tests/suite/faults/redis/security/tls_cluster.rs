@@ -11,7 +11,7 @@ use crate::faults::redis::cluster::{exists, name_on};
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
 
-/// The time limit for a hung test. It allows for a failover of several seconds.
+/// The timeout for a hung test. It allows for a failover of several seconds.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Three masters that require client certificates, and whose own certificate is for `name`.
@@ -22,8 +22,8 @@ async fn start(
 ) -> (RedisCluster, Certificates) {
     let tls = Certificates::new(&[name]);
     // A slow handshake must not cause a failover.
-    let patient = |node: ServerBuilder| node.config("cluster-node-timeout", "10000");
-    let options = |node| options(patient(node).tls_cluster(&tls.server, &tls.authority));
+    let tolerant = |node: ServerBuilder| node.config("cluster-node-timeout", "10000");
+    let options = |node| options(tolerant(node).tls_cluster(&tls.server, &tls.authority));
     (RedisCluster::start_with(3, with_replicas, options).await, tls)
 }
 

@@ -37,7 +37,7 @@ async fn a_grant_reaches_the_replicas_before_the_caller() {
     }
 }
 
-/// The first call spends part of its time limit on loading the script. It must still report the missing replicas.
+/// The first call spends part of its timeout on loading the script. It must still report the missing replicas.
 #[test(stores, multi_thread)]
 async fn the_first_call_reports_missing_replicas_too() {
     let server = lockkeeper_testkit::RedisServer::start();

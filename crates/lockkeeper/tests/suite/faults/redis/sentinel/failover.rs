@@ -190,11 +190,11 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     );
     assert!(is_refusal, "{error:?}");
     let free = holder.mutex("free");
-    let patient = tokio::spawn(async move { free.max_wait(SOON).lock().await });
+    let free_lock_call = tokio::spawn(async move { free.max_wait(SOON).lock().await });
     group.nodes()[0]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
-    soon("the lock", patient)
+    soon("the lock", free_lock_call)
         .await
         .unwrap()
         .unwrap()

@@ -83,16 +83,16 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
             assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         }
         let before: Vec<u8> = bed.ask(cmd("DUMP").arg(key)).await;
-        for refused in [mutex.try_lock().await, mutex.clone().max_wait(SOON).lock().await] {
+        for failed in [mutex.try_lock().await, mutex.clone().max_wait(SOON).lock().await] {
             assert!(
                 matches!(
-                    refused,
+                    failed,
                     Err(Error::Refused {
                         refusal: Refusal::TokenExhausted,
                         ..
                     })
                 ),
-                "{refused:?}"
+                "{failed:?}"
             );
         }
         assert!(!bed.is_locked(name).await, "nothing is taken");
@@ -122,16 +122,16 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
         (peer, "99999999999999999999999"),
     ] {
         let _: () = bed.ask(cmd("SET").arg(key).arg(text)).await;
-        let refused = mutex.try_lock().await;
+        let failed = mutex.try_lock().await;
         assert!(
             matches!(
-                refused,
+                failed,
                 Err(Error::Refused {
                     refusal: Refusal::TokenExhausted,
                     ..
                 })
             ),
-            "{text:?}: {refused:?}"
+            "{text:?}: {failed:?}"
         );
         assert_eq!(written().await, [key], "nothing is written for {text:?}");
         assert_eq!(bed.ask::<String>(cmd("GET").arg(key)).await, text);
@@ -148,7 +148,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
 }
 
 #[test(multi_thread, wire = LAYOUTS)]
-async fn strange_names_work_or_are_refused(layout: Layout) {
+async fn strange_names_work_or_are_rejected(layout: Layout) {
     let bed = Bed::new(layout);
     let slots = RedisServer::builder().config("cluster-enabled", "yes").start();
     let (keeper, other) = (bed.cold().await, bed.cold().await);
@@ -203,16 +203,16 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
     let sent = keeper.round_trips();
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
-        let refused = bed.mutex(&keeper, name).lock().await;
+        let rejected = bed.mutex(&keeper, name).lock().await;
         assert!(
             matches!(
-                refused,
+                rejected,
                 Err(Error::Invalid {
                     what: InvalidInput::Name,
                     ..
                 })
             ),
-            "{name:?}: {refused:?}"
+            "{name:?}: {rejected:?}"
         );
         assert!(matches!(
             keeper.inspect(name).await,
@@ -231,7 +231,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
 
 /// A grant overwrites such keys, so none may be a lock.
 #[test]
-async fn names_like_helper_keys_are_refused() {
+async fn names_like_helper_keys_are_rejected() {
     let keeper = Keeper::embedded();
     for name in ["redisson_lock_token:{a}", "lockkeeper_queue:{a}", CLOCK_KEY] {
         assert_invalid(keeper.mutex(name).try_lock().await, "name: keys that start with");

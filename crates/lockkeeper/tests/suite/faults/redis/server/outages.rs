@@ -63,14 +63,14 @@ impl Fault {
     long = [(Redisson, Fault::BlackHole), (Redisson, Fault::Refusing), (Redisson, Fault::Paused), (Plain, Fault::Paused)]
 )]
 async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
-    let budget = Duration::from_millis(900);
-    let limit = Duration::from_millis(300);
+    let wait_timeout = Duration::from_millis(900);
+    let timeout = Duration::from_millis(300);
     let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy_within(limit).await;
+    let keeper = bed.behind_proxy_within(timeout).await;
     let holder = bed.direct().await;
     let held = bed.mutex(&holder, "held").lease(Lease::fixed(Duration::from_secs(60)));
     let guard = held.lock().await.unwrap();
-    let mutex = |name: &str| bed.mutex(&keeper, name).max_wait(budget);
+    let mutex = |name: &str| bed.mutex(&keeper, name).max_wait(wait_timeout);
     let started = Instant::now();
     let waiting = locking(&mutex("held"));
     bed.somebody_listens("held").await;
@@ -79,10 +79,10 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let (free, tried) = (mutex("free"), mutex("tried"));
     let (zero, polled) = (mutex("zero").max_wait(Duration::ZERO), mutex("polled").polling(polling));
     let (free, tried, zero, polled) = tokio::join!(
-        ends_on_time(budget, free.lock()),
-        ends_on_time(limit, tried.try_lock()),
-        ends_on_time(limit, zero.lock()),
-        ends_on_time(budget, polled.lock()),
+        ends_on_time(wait_timeout, free.lock()),
+        ends_on_time(timeout, tried.try_lock()),
+        ends_on_time(timeout, zero.lock()),
+        ends_on_time(wait_timeout, polled.lock()),
     );
     for error in [&free, &tried, &zero, &polled] {
         assert_unreachable(error);
@@ -90,7 +90,7 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let waited = soon("the wait that was under way", waiting).await.unwrap().map(|_| ());
     let late = Duration::from_millis(1500);
     assert!(
-        waited.is_err() && started.elapsed() < budget + late,
+        waited.is_err() && started.elapsed() < wait_timeout + late,
         "{waited:?} after {:?}",
         started.elapsed()
     );
@@ -116,18 +116,18 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     // A reply to this release during the wait would show that the server was reachable.
     keeper.mutex("warm").blocking_lock().unwrap().unlock().unwrap();
     server.freeze();
-    let budget = Duration::from_millis(700);
+    let wait_timeout = Duration::from_millis(700);
     let started = Instant::now();
     let error = keeper
         .mutex("frozen")
-        .max_wait(budget)
+        .max_wait(wait_timeout)
         .blocking_lock()
         .map(drop)
         .unwrap_err();
     let took = started.elapsed();
     server.thaw();
     assert_unreachable(&error);
-    assert!(took >= budget && took < budget + Duration::from_millis(500), "{took:?}");
+    assert!(took >= wait_timeout && took < wait_timeout + Duration::from_millis(500), "{took:?}");
     drop(
         keeper
             .mutex("frozen")
@@ -141,8 +141,8 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 #[test(timed, multi_thread)]
 async fn a_black_hole_without_a_reset_is_found_out() {
     let bed = Bed::new(Redisson);
-    let limit = Duration::from_millis(250);
-    let keeper = bed.behind_proxy_within(limit).await;
+    let timeout = Duration::from_millis(250);
+    let keeper = bed.behind_proxy_within(timeout).await;
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = bed.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
     // Black-hole only the open connections. New ones work.

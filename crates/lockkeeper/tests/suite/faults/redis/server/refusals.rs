@@ -37,7 +37,7 @@ fn assert_no_retry(bed: &Bed) {
     assert!(!seen.is_empty());
 }
 
-/// Loads all scripts, so that no request is repeated because its script was missing.
+/// Loads all scripts, so that no request is retried because its script was missing.
 async fn load_scripts(bed: &Bed) {
     let loaded = Keeper::builder().load_scripts(&bed.server().url()).await;
     assert_eq!(loaded.unwrap()[0].1, Ok(()));
@@ -166,9 +166,9 @@ impl Condition {
     }
 }
 
-/// An acquire, an extension and a release are each repeated until the server accepts them.
+/// An acquire, an extension and a release are each retried until the server accepts them.
 #[test(multi_thread, wire = Condition::all_with(Layout::Redisson), stores = Condition::all_with(Layout::Plain))]
-async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition)) {
+async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Condition)) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
     let mutex = |name| bed.mutex(&keeper, name);
@@ -177,12 +177,12 @@ async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition
     load_scripts(&bed).await;
     let admin = condition.begin(&bed).await;
     bed.proxy().clear_log();
-    let waiting = locking(&mutex("patient").max_wait(HOUR));
+    let waiting = locking(&mutex("awaited").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
     wait_until("two refusals of each", SOON, async || {
-        let [patient, held, unlocked] = ["patient", "held", "unlocked"].map(|name| traffic(bed.proxy(), name));
-        patient.acquires.min(held.renewals).min(unlocked.releases) >= 2
+        let [awaited, held, unlocked] = ["awaited", "held", "unlocked"].map(|name| traffic(bed.proxy(), name));
+        awaited.acquires.min(held.renewals).min(unlocked.releases) >= 2
     })
     .await;
     assert!(!waiting.is_finished() && !extending.is_finished() && !unlocking.is_finished());
@@ -195,17 +195,17 @@ async fn a_passing_refusal_is_waited_for((layout, condition): (Layout, Condition
     assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    for name in ["patient", "held", "unlocked"] {
+    for name in ["awaited", "held", "unlocked"] {
         bed.nothing_is_left_of(name).await;
     }
 }
 
 #[test(multi_thread, timed = Condition::all_with(Layout::Redisson), long = Condition::all_with(Layout::Plain))]
 async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout, Condition)) {
-    let (bed, budget) = (Bed::new(layout), ms(400));
+    let (bed, wait_timeout) = (Bed::new(layout), ms(400));
     let keeper = bed.behind_proxy().await;
     let admin = condition.begin(&bed).await;
-    let error = ends_on_time(budget, bed.mutex(&keeper, "short").max_wait(budget).lock()).await;
+    let error = ends_on_time(wait_timeout, bed.mutex(&keeper, "short").max_wait(wait_timeout).lock()).await;
     assert_eq!(refusal_of(&error), condition.refusal());
     let most = if condition.refusal() == Refusal::Durability {
         11
@@ -252,7 +252,7 @@ async fn a_loading_server_is_waited_for() {
     soon("the end of the reload", reload).await.unwrap().unwrap();
 }
 
-/// NOPERM, for the whole call and inside of a script. It is never repeated.
+/// NOPERM, for the whole call and inside of a script. It is never retried.
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     let write = if layout == Layout::Plain { "-set" } else { "-hset" };

@@ -18,8 +18,8 @@ async fn a_failed_subscription_does_not_poison_the_name() {
     let guard = bed.mutex(&holder, "poison").lock().await.unwrap();
     // The heartbeat times out, so the connection is dropped with its subscription unconfirmed.
     let stuck = bed.proxy().on(Matcher::command("SUBSCRIBE")).black_hole();
-    let budget = Duration::from_millis(500);
-    let error = ends_on_time(budget, bed.mutex(&waiter, "poison").max_wait(budget).lock()).await;
+    let wait_timeout = Duration::from_millis(500);
+    let error = ends_on_time(wait_timeout, bed.mutex(&waiter, "poison").max_wait(wait_timeout).lock()).await;
     assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
     stuck.fired().await;
     stuck.remove();

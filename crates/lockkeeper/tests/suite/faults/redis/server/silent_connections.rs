@@ -97,7 +97,7 @@ async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
     the_next_hold_survives(&bed, outage, ms(2_000), ms(500)).await;
 }
 
-/// Black-holes the open connections and asserts that `call` still finishes within the response limit.
+/// Black-holes the open connections and asserts that `call` still finishes within the response timeout.
 async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output = T>) -> T {
     let silent = silence(bed);
     let started = Instant::now();

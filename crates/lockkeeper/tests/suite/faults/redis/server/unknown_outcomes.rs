@@ -13,8 +13,8 @@ use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, assert_unreachable, soon};
 #[test(multi_thread, timed = LAYOUTS)]
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
-    let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_within(limit).await;
+    let timeout = Duration::from_millis(200);
+    let keeper = bed.behind_proxy_within(timeout).await;
     let ran = bed.server().calls("evalsha").await;
     // Discard the clean-up requests.
     let buried = bed.proxy().on(releases("dead")).black_hole();
@@ -23,7 +23,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     assert_unreachable(&error);
     buried.fired().await;
     // Wait well past the use-by time, since the estimate of the server's clock is rough on a busy machine.
-    tokio::time::sleep(limit).await;
+    tokio::time::sleep(timeout).await;
     bed.server().thaw();
     wait_until("the late run", SOON, async || bed.server().calls("evalsha").await > ran).await;
     assert_eq!(bed.grants("dead"), 0);

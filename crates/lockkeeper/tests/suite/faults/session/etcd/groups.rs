@@ -65,7 +65,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
         let (locked, busy) = (keeper.round_trips(), results.remove(ODD));
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
         let guards = unwrap_all(results);
-        // The refusal may have been a request of its own.
+        // The busy attempt may have been a request of its own.
         assert!(locked - before <= transactions_of(&guards) + 1);
         let was_inside = guards[ODD - 1].token() == guards[ODD].token();
         unlock_all(guards).await;

@@ -1,4 +1,4 @@
-//! What is stored, and how many requests that takes.
+//! Tests what the keeper stores in etcd, and how many requests that takes.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -36,7 +36,7 @@ async fn try_lock_is_one_transaction() {
     assert!(matches!(other.mutex("first").try_lock().await, Err(Error::Busy { .. })));
     let second = other.mutex("second").try_lock().await.unwrap();
     assert_eq!(transactions().await - before, 3);
-    // Each revision has 64 tokens, so the refused call wrote nothing.
+    // Each revision has 64 tokens, so the busy attempt wrote nothing.
     assert_eq!(second.token().get(), first.token().get() + 64);
 }
 
@@ -183,11 +183,11 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(server, &format!("put --lease={lease} {root}/mixed/{lease} peer"));
     let (mutex, election) = (keeper.mutex("mixed"), keeper.election("mixed"));
-    let is_refused = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
-    let refusal = wait_until("another kind", LONG_TIMEOUT, is_refused);
+    let is_rejected = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
+    let rejection = wait_until("another kind", LONG_TIMEOUT, is_rejected);
     tokio::select! {
         guard = mutex.lock() => panic!("two holders: {guard:?}"),
-        () = refusal => {}
+        () = rejection => {}
     }
 }
 

@@ -1,4 +1,5 @@
-//! Leaving a member that has gone silent, and the lease that a former leader knows.
+//! Tests failures of etcd's members. A keeper leaves a member that has gone silent, and moves its entries to a new etcd
+//! lease after a leader election.
 
 use std::collections::BTreeSet;
 

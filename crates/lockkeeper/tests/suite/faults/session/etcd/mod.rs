@@ -1,4 +1,4 @@
-//! What is particular to etcd.
+//! Tests that apply only to etcd.
 
 mod access;
 mod bursts;

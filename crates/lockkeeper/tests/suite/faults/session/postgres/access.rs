@@ -117,7 +117,7 @@ async fn a_certificate_that_is_its_own_authority_still_expires() {
 }
 
 #[test(stores, multi_thread)]
-async fn a_server_without_tls_is_refused_only_on_request() {
+async fn a_server_without_tls_is_rejected_only_on_request() {
     let url = site().await.url();
     quiet(&with_parameters(&url, "sslmode=prefer")).await;
     assert_tls_fault(try_connect(&with_parameters(&url, "sslmode=require")).await, "not TLS");
@@ -195,7 +195,7 @@ async fn the_applications_schema_is_left_alone() {
 }
 
 #[test]
-fn a_setting_that_cannot_be_followed_is_refused() {
+fn a_setting_that_cannot_be_followed_is_rejected() {
     for (parameters, advice) in [
         ("service=shop", "the service's host"),
         ("sslcrl=/revoked", "not supported"),

@@ -25,7 +25,7 @@ async fn slow_site() -> (Site, StatementRelay, Relay) {
     (site, pooler, network)
 }
 
-/// The delay is longer than the default response limit, and shorter than a tenth of the default lease.
+/// The delay is longer than the default response timeout, and shorter than a tenth of the default lease.
 #[test(long = [Link::Kept, Link::Cut], multi_thread)]
 async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
     let (site, pooler, network) = slow_site().await;
@@ -277,7 +277,7 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) 
     drop(soon("the third lock", third).await.unwrap().unwrap());
 }
 
-/// A statement that outlasts twice the response limit is given up, so the server may then count as unreachable.
+/// A statement that outlasts twice the response timeout is given up, so the server may then count as unreachable.
 #[test(long = [3_u64, 5], multi_thread)]
 async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u64) {
     let (site, pooler, network) = slow_site().await;

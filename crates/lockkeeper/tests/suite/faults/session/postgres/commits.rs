@@ -205,7 +205,7 @@ async fn a_contended_lock_lets_an_index_be_built_concurrently() {
     drop(waiter.await.unwrap().unwrap());
 }
 
-/// A backend that waited without a limit would outlive its connection, and each retry would add another.
+/// A backend that waited without a timeout would outlive its connection, and each retry would add another.
 #[test(stores = [("entry", "transact"), ("counter", "open")], multi_thread)]
 async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): (&'static str, &'static str)) {
     let site = site().await;

@@ -1,4 +1,5 @@
-//! The server expires nothing by itself, so keepers extend their own sessions and remove those of others.
+//! Tests session expiry. PostgreSQL expires nothing by itself, so each keeper extends its own sessions and removes the
+//! expired sessions of other keepers.
 
 use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState};

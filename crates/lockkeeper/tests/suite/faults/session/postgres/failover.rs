@@ -1,4 +1,4 @@
-//! A primary that is cut off from its standby, and the promotion of that.
+//! Tests a primary that is cut off from its standby, and the promotion of that standby.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
 
     primary.kill();
     standby.promote().await;
-    // The standby has missed the release, which the first keeper repeats.
+    // The standby has missed the release, which the first keeper retries.
     let holders = "SELECT state, token FROM lockkeeper.holders WHERE name = 'a'";
     standby
         .wait_for_rows(holders, &[&format!("holding|{}", guard.token())])

@@ -1,4 +1,5 @@
-//! Looking creates nothing, needs only the right to read, and never calls a held lock free.
+//! Tests inspecting locks. It creates nothing in the database, needs only read access, and never reports a held lock as
+//! free.
 
 use lockkeeper::Refusal;
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};

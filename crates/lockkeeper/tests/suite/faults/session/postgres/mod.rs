@@ -1,4 +1,5 @@
-//! What only PostgreSQL needs: commits that may be lost, sessions that keepers expire, and its ways to connect.
+//! Tests that apply only to PostgreSQL: commits that may be lost, sessions that the keepers expire, and the ways to
+//! connect.
 
 mod access;
 mod busy;

@@ -1,4 +1,4 @@
-//! A server of a test's own, with the roles that share an application's database.
+//! A fixture: a PostgreSQL server for one test, with the roles that typically share an application's database.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! The roles and grants of ordinary teams. Only a superuser's login is ever refused for who else can change the schema.
+//! Tests the roles and grants that ordinary teams use. Other roles may be able to change Lockkeeper's schema. That is a
+//! reason to reject a superuser's login, but never any other login.
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
 use lockkeeper::{HoldState, Keeper, Severity};

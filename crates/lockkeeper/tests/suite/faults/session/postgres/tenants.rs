@@ -1,4 +1,4 @@
-//! Other roles of the database gain no right through a keeper.
+//! Tests that other roles of the database cannot gain privileges through a keeper.
 
 use std::time::Duration;
 

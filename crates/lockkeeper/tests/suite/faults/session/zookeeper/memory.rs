@@ -1,4 +1,4 @@
-//! What a long queue costs the process of its waiters.
+//! Tests how much memory a long queue takes in the process of its waiters.
 
 use std::{env, fs};
 

@@ -1,4 +1,4 @@
-//! What is particular to ZooKeeper.
+//! Tests that apply only to ZooKeeper.
 
 mod access;
 mod memory;

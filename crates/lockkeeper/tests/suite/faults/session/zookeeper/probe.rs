@@ -53,7 +53,7 @@ async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
     &[Expiry::Closed][..],
     &[Expiry::Reported, Expiry::Closed, Expiry::Reported][..],
 ])]
-async fn a_probe_that_expires_is_repeated(expiries: &'static [Expiry]) {
+async fn a_probe_that_expires_is_retried(expiries: &'static [Expiry]) {
     connect_after(expiries).await.0.unwrap();
 }
 

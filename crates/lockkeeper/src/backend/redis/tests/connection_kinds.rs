@@ -1,4 +1,4 @@
-//! Which connection a call uses, depending on the caller's runtime.
+//! Tests which connection a call uses. That depends on the kind of connection and on the caller's runtime.
 
 use lockkeeper_testkit::wait_until;
 use std::sync::mpsc;

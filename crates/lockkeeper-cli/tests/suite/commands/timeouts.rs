@@ -1,4 +1,4 @@
-//! `--wait` limits connecting, waiting and clean-up, even if the server does not respond.
+//! Tests that the timeout `--wait` covers connecting, waiting and clean-up, even if the server does not respond.
 
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ fn a_frozen_server_adds_nothing_to_the_wait() {
     const WAIT: Duration = Duration::from_secs(2);
     let server = RedisServer::start();
     let _holder = Background::start(&server, &[], "job").started();
-    // A busy machine delays some runs, but a timeout beyond the limit delays all of them.
+    // A busy machine delays some runs, but a timeout longer than `--wait` delays all of them.
     let is_on_time = |_| {
         let waiter = Background::start(&server, &["--wait", "2s", "--verbose"], "job");
         until("the start of the wait", || waiter.errors().contains("connecting"));
@@ -90,9 +90,9 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     side_by_side(
         [&[][..], &["--as", "permit"], &["--as", "permit", "--permits", "2"]],
         |options| {
-            for (wait, limit) in [("0", 2), ("500ms", 1)] {
+            for (wait, timeout) in [("0", 2), ("500ms", 1)] {
                 let (took, output) = try_run(wait, options);
-                assert_in_time!(took < Duration::from_secs(limit) + LEEWAY, "{took:?}: {output:?}");
+                assert_in_time!(took < Duration::from_secs(timeout) + LEEWAY, "{took:?}: {output:?}");
             }
         },
     );

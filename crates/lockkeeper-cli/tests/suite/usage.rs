@@ -9,7 +9,7 @@ fn lockkeeper(words: &[&str]) -> Output {
         .env("FORCE_COLOR", "1")
         .env("LOCKKEEPER_URL", "redis://:canary@127.0.0.1:1")
         .output()
-        .expect("the program")
+        .expect("the CLI")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -185,7 +185,7 @@ fn there_is_no_default_server() {
         for empty in [None, Some(("LOCKKEEPER_URL", ""))] {
             let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
             program.env_remove("LOCKKEEPER_URL").envs(empty);
-            let output = program.args(line.split(' ')).output().expect("the program");
+            let output = program.args(line.split(' ')).output().expect("the CLI");
             assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0), "{line}");
             assert!(text(&output.stderr).contains("set LOCKKEEPER_URL"), "{output:?}");
         }
@@ -225,7 +225,7 @@ fn a_common_mistake_gets_a_tip() {
 fn the_short_help_fits_one_screen((subcommand, option): (&str, &str)) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
     let output = program.args([subcommand, "-h"]).env("COLUMNS", "80").output();
-    let help = text(&output.expect("the program").stdout);
+    let help = text(&output.expect("the CLI").stdout);
     assert!(help.lines().count() <= 24 && help.contains(option), "{help}");
     assert!(text(&lockkeeper(&["run", "--help"]).stdout).contains("--max-hold"));
 }
