@@ -1,10 +1,10 @@
-//! `lockkeeper elect`.
+//! The options and the help text of `lockkeeper elect`, which runs a command while this process is the leader.
 
 use super::server::ServerArguments;
 use super::work::WorkArguments;
 use clap::Args;
 
-/// Notes for `elect --help` and the manual. Indented lines are a table.
+/// The notes on `elect` in the manual. Indented lines are a table.
 pub const ELECT_NOTES: &str = "\
 Waits until this process is the leader, then runs COMMAND. As with run, signals are forwarded to COMMAND, and it is \
 stopped if the leadership is lost. When COMMAND exits, even with 0, its descendants get SIGTERM, and SIGKILL after 10s. \
@@ -14,13 +14,8 @@ environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
 
 In a Kubernetes pod, --url kubernetes:// holds the election in the Lease NAME, and needs no other server.";
 
-fn long_help() -> String {
-    format!("{ELECT_NOTES}\n\n{}", crate::exit::TABLE)
-}
-
 /// `lockkeeper elect`.
 #[derive(Debug, Args)]
-#[command(after_long_help = long_help())]
 pub struct ElectArguments {
     /// The server to connect to.
     #[command(flatten)]

@@ -41,10 +41,10 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Read the manual", "man | man -l -"),
 ];
 
-/// The subcommands whose first example the program's own help shows.
+/// The subcommands whose first example appears in the top-level `lockkeeper --help`.
 const OVERVIEW: [&str; 4] = ["run", "show", "ls", "doctor"];
 
-fn matching(path: &str) -> impl Iterator<Item = String> {
+pub(super) fn matching(path: &str) -> impl Iterator<Item = String> {
     let examples = EXAMPLES.iter().filter(move |(_, line)| line.starts_with(path));
     examples.map(|(purpose, line)| format!("  # {purpose}\n  lockkeeper {line}"))
 }
@@ -53,11 +53,13 @@ pub(super) fn first_example(path: &str) -> Option<String> {
     matching(path).next()
 }
 
-/// The examples of a subcommand such as `scripts load`, as indented paragraphs. An empty path means the program.
+/// Formats the examples of a subcommand, such as `scripts load`, as indented paragraphs.
+///
+/// An empty `path` selects the examples for the top-level help.
 #[must_use]
 pub fn examples(path: &str) -> String {
     let paragraphs: Vec<_> = match path {
-        "" => OVERVIEW.iter().filter_map(|path| first_example(path)).collect(),
+        "" => OVERVIEW.iter().filter_map(|path| matching(path).next()).collect(),
         _ => matching(path).collect(),
     };
     paragraphs.join("\n\n")

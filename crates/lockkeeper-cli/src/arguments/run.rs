@@ -1,10 +1,9 @@
 //! `lockkeeper run`.
 
 use super::duration::parse_duration;
-use super::examples::first_example;
 use super::server::ServerArguments;
 use super::work::WorkArguments;
-use clap::{Args, Command, ValueEnum};
+use clap::{Args, ValueEnum};
 use std::time::Duration;
 
 /// The maximum number of permits, in the library as in Redisson.
@@ -34,13 +33,13 @@ pub enum Layout {
     Plain,
 }
 
-/// Notes for `run --help` and the manual. Indented lines are a table.
+/// The notes on `run` in the manual. Indented lines are a table.
 pub const RUN_NOTES: &str = "\
 COMMAND runs without a shell, in its own process group, and inherits standard input, output and error. COMMAND \
 gets these environment variables:
 
   LOCKKEEPER_NAME       the lock's name
-  LOCKKEEPER_TOKEN      the fencing token; a resource should refuse lower ones.
+  LOCKKEEPER_TOKEN      the fencing token; a resource should reject lower ones.
                         Not set with --as read and --as permit, which are not
                         exclusive
   LOCKKEEPER_OWNER      the owner id of this acquisition on the server
@@ -103,45 +102,8 @@ A password in --url is moved to the environment at startup, but is visible until
 password: LOCKKEEPER_PASSWORD is unset, and passwords are removed from LOCKKEEPER_URL. A COMMAND that calls lockkeeper \
 itself must use --password-file.";
 
-fn long_help() -> String {
-    format!("{RUN_NOTES}\n\n{}", crate::exit::TABLE)
-}
-
-/// The arguments that `run -h` and `elect -h` show, each with a text that fits its line.
-const SHORT_HELP: [(&str, &str); 12] = [
-    ("names", "The lock's name; several are acquired together"),
-    ("name", "The election's name"),
-    ("candidate", "The name that observers see [default: HOST:PID]"),
-    ("once", "Exit after the first term"),
-    ("command", "The command and its arguments"),
-    ("url", "The server's URL"),
-    ("wait", "Give up after this time; 0 tries once"),
-    ("once_per", "Run a job once in each such period"),
-    ("busy_code", "The exit code for a busy lock [default: 75]"),
-    ("kind", "The kind of lock"),
-    ("lease", "How long a crash blocks others"),
-    ("verbose", "Report each stage on standard error"),
-];
-
-/// Makes `run -h` and `elect -h` fit a screen of 80 columns and 24 lines. `--help` stays as it is.
-pub(super) fn with_short_help(command: Command) -> Command {
-    if !matches!(command.get_name(), "run" | "elect") {
-        return command;
-    }
-    let example = first_example(command.get_name()).unwrap_or_default();
-    let end = format!("Examples:\n{example}\n\n'--help' has more options, more examples and the exit codes.");
-    command.after_help(end).mut_args(|argument| {
-        let long = argument.get_long_help().or(argument.get_help()).cloned();
-        match SHORT_HELP.iter().find(|(id, _)| argument.get_id() == id) {
-            Some((_, short)) => argument.help(*short).long_help(long.unwrap_or_default()),
-            None => argument.hide_short_help(true),
-        }
-    })
-}
-
 /// `lockkeeper run`.
 #[derive(Debug, Args)]
-#[command(after_long_help = long_help())]
 pub struct RunArguments {
     /// The server to connect to.
     #[command(flatten)]
@@ -157,7 +119,7 @@ pub struct RunArguments {
     #[arg(long, value_name = "PERIOD", value_parser = parse_duration)]
     pub once_per: Option<Duration>,
 
-    /// With --once-per: record the run before COMMAND starts, so that it is not repeated even if it fails
+    /// With --once-per: record the run before COMMAND starts, so that it is not retried even if it fails
     #[arg(long, requires = "once_per")]
     pub at_most_once: bool,
 

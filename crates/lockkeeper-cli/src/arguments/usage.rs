@@ -1,7 +1,7 @@
 //! Parses the command line and reports usage errors.
 
 use super::examples::with_examples;
-use super::run::with_short_help;
+use super::help::{HelpSize, shortened};
 use super::tips::with_tips;
 use super::{Arguments, Command, Kind, Layout, RunArguments};
 use crate::exit::Exit;
@@ -59,9 +59,13 @@ impl UsageError {
 /// The command line's description, for parsing, completions and the man page.
 #[must_use]
 pub fn command() -> clap::Command {
+    command_with(HelpSize::TwoScreens)
+}
+
+fn command_with(help: HelpSize) -> clap::Command {
     let coloured = colour_wanted(io::stdout().is_terminal()) && colour_wanted(io::stderr().is_terminal());
     with_examples(Arguments::command(), "")
-        .mut_subcommands(with_short_help)
+        .mut_subcommands(|subcommand| shortened(subcommand, help))
         .color(if coloured {
             ColorChoice::Auto
         } else {
@@ -76,7 +80,9 @@ pub fn command() -> clap::Command {
 /// Bad usage, or a request for help or the version.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageError> {
     let words = Vec::from_iter(words);
-    let matches = command().try_get_matches_from(&words);
+    let has_long_flag = words.iter().any(|word| word == "--help");
+    let help = if has_long_flag { HelpSize::TwoScreens } else { HelpSize::OneScreen };
+    let matches = command_with(help).try_get_matches_from(&words);
     let matches = matches.map_err(|error| UsageError(with_tips(error, &words)))?;
     let arguments = Arguments::from_arg_matches(&matches).map_err(UsageError)?;
     check(&arguments)?;

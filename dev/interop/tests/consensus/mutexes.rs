@@ -53,7 +53,7 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sta
             tokens.borrow_mut().extend(held.token);
             held.release().await;
         }
-        // Once the peer is in the queue and the budget has ended, none of our callers overtakes it.
+        // Once the peer is in the queue and the hand-off budget has ended, none of our callers overtakes it.
         let guard = mutex.lock().await.unwrap();
         let (waiter, served) = (stage.enqueue(Theirs, 1).await, tokens.borrow().len());
         keep_waiting([&waiter]).await;
@@ -79,7 +79,7 @@ pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(s
     assert!(keeper.force_unlock(stage.name).await.unwrap());
     let theirs = waiter.granted().await;
     assert!(theirs.token >= Some(first.token().get() + TOKENS_PER_NUMBER));
-    assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    lockkeeper_testkit::assert_lost!(first.unlock().await, LossReason::GoneOnServer);
     stage.has_waiters(1).await;
     let token = theirs.token;
     theirs.release().await;

@@ -1,4 +1,4 @@
-//! Renewals by majority, and the records that they restore.
+//! Tests renewal on a quorum. It needs a majority, and restores the lock's record on nodes that lack it.
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
@@ -82,7 +82,7 @@ async fn a_hold_is_gone_only_when_a_majority_reports_it(nodes: Nodes) {
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.count("a"), nodes.0);
     nodes.majority().for_each(|node| forget(&bed, node, "a"));
-    assert_eq!(guard.extend(secs(20)).await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(guard.extend(secs(20)).await, LossReason::GoneOnServer);
     drop(guard);
     // The lock is released on the remaining nodes, and restored on none.
     bed.nothing_left().await;
@@ -132,7 +132,7 @@ async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(nodes: Nodes
     let (extended, lost) = tokio::join!(guard.extend(ms(700)), timed(guard.lost()));
     // Drift and margin take 79 ms.
     assert_eq!(lost, (LossReason::DeadlinePassed, ms(621) - TWO_ROUNDS));
-    assert_eq!(extended, Err(Error::Lost(LossReason::DeadlinePassed)));
+    assert_lost!(extended, LossReason::DeadlinePassed);
     held.release();
     sleep(ROUND_TRIP).await;
     assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));

@@ -44,10 +44,7 @@ async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
     holder.link.on(Matcher::signals()).hold_replies();
     assert_eq!(operator.force_unlock("a").await, Ok(true));
     assert_eq!(guard.state(), HoldState::Held);
-    assert_eq!(
-        guard.extend(secs(600)).await,
-        Err(Error::Lost(LossReason::GoneOnServer))
-    );
+    assert_lost!(guard.extend(secs(600)).await, LossReason::GoneOnServer);
 }
 
 #[test(paused, model = Flavour::ALL)]

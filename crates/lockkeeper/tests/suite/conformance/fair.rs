@@ -150,7 +150,7 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
         .unwrap();
     let next = soon("the next", second.fair_mutex("ends").lock()).await.unwrap();
     assert_just_expired(started, lease);
-    assert!(matches!(guard.unlock().await, Err(Error::Lost(_))));
+    assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
     assert_eq!(
         next.state(),
         HoldState::Held,

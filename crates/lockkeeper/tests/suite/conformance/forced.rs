@@ -23,7 +23,7 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
     assert_eq!(other.force_unlock_holder("one", &id).await, Ok(true));
     let permit = soon("the waiter's turn", waiting).await.unwrap().unwrap();
 
-    assert_eq!(stuck.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(stuck.unlock().await, LossReason::GoneOnServer);
     assert_eq!(other.force_unlock_holder("one", &id).await, Ok(false), "once");
     assert_eq!(semaphore.acquired_permits().await, Ok(2));
     kept.unlock().await.unwrap();

@@ -84,7 +84,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
 
     let one = first.read().await.unwrap();
     let another = second.read().await.unwrap();
-    let (one, another) = soon("both to be refused", async {
+    let (one, another) = soon("both to fail", async {
         tokio::join!(one.try_upgrade(), another.try_upgrade())
     })
     .await;
@@ -103,7 +103,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
 }
 
 #[test(on = STAGES.in_virtual_time())]
-async fn a_reader_is_still_renewed_after_a_refused_upgrade(stage: Stage) {
+async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let reader = first.lease(Lease::renewed(ms(400))).read().await.unwrap();
     let other = second.read().await.unwrap();
@@ -124,7 +124,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let writer = second.write().await.unwrap();
     let (reader, error) = reader.try_upgrade().await.unwrap_err();
-    assert_eq!(error, Error::Lost(LossReason::GoneOnServer));
+    assert_lost!(Err::<(), _>(error), LossReason::GoneOnServer);
     assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
     drop(reader);
     assert_eq!(operator.force_unlock("lost").await, Ok(true));

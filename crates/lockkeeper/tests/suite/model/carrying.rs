@@ -1,4 +1,5 @@
-//! Work that outlives its caller, and the single result of work under a lock.
+//! Tests running work under a lock: work that continues after its caller is cancelled, and which result the call
+//! returns when the work fails or the lock is lost.
 
 use std::future::pending;
 use std::time::Duration;
@@ -59,7 +60,7 @@ async fn work_never_starts_without_the_lock() {
 
     keeper.close().await;
     let result = guard.carry(|hold| async move { never(hold).await }).await;
-    assert_eq!(result, Err(Error::Lost(LossReason::KeeperClosed)));
+    assert_lost!(result, LossReason::KeeperClosed);
 }
 
 #[test(paused)]
@@ -67,7 +68,7 @@ async fn a_loss_cancels_the_work() {
     let mutex = Keeper::embedded().mutex("a").lease(Lease::fixed(SECOND));
     let error = timeout(SECOND, mutex.carry(slow)).await.unwrap().unwrap_err();
     assert!(error.is_lost());
-    assert_eq!(error, Error::Lost(LossReason::DeadlinePassed));
+    assert_lost!(Err::<(), _>(error), LossReason::DeadlinePassed);
     assert_eq!(mutex.run(slow).await, Err(error));
 }
 

@@ -35,12 +35,9 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
         assert_eq!(timed(lost).await.0.unwrap(), LossReason::DeadlinePassed);
     }
     assert_eq!(woken.elapsed(), Duration::ZERO, "the look at a guard reports its loss");
-    assert_eq!(
-        timed(work).await.0.unwrap(),
-        Err(Error::Lost(LossReason::DeadlinePassed))
-    );
+    assert_lost!(timed(work).await.0.unwrap(), LossReason::DeadlinePassed);
     assert_eq!(woken.elapsed(), ms(900) - ROUND_TRIP, "the clock is read once a second");
-    assert_eq!(renewed.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+    assert_lost!(renewed.unlock().await, LossReason::DeadlinePassed);
     drop(fixed);
     bed.nothing_left().await;
 }
@@ -58,7 +55,7 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     assert!(next.token() > guard.token());
     clock.go_on();
     assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, ms(300)));
-    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     sleep(ROUND_TRIP).await;
     assert_eq!(next.state(), HoldState::Held, "the other's hold is left alone");
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
@@ -99,8 +96,8 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     for hours in [0, 1, 24] {
         late.put_forward(secs(hours * 3600));
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
-        let (refused, took) = timed(second.clone().max_wait(ms(50)).lock()).await;
-        assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
+        let (timed_out, took) = timed(second.clone().max_wait(ms(50)).lock()).await;
+        assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
         assert_eq!(took, ms(50));
     }
     assert_eq!(guard.state(), HoldState::Held);

@@ -185,7 +185,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
         if dropped {
             drop(first);
         } else {
-            assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+            assert_lost!(first.unlock().await, LossReason::DeadlinePassed);
         }
         let second = soon("the second", queue.remove(0)).await.unwrap();
         assert_ne!(second.owner(), owner, "a new hold, asked for anew");
@@ -205,7 +205,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     // Advance to the next renewal.
     turns.clock.put_forward(ms(301));
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
-    assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(first.unlock().await, LossReason::GoneOnServer);
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
     assert_eq!(turns.bed.server().holder("turns").as_deref(), Some(second.owner()));
@@ -288,23 +288,24 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     }
 }
 
-/// Callers queue behind a direct attempt that is in flight. It is refused, and its caller then waits or gives up.
+/// Callers queue behind a direct attempt that is in flight. It finds the lock busy, and its caller then waits or gives
+/// up.
 #[test(paused, model = LAYOUTS)]
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
-    for is_patient in [true, false] {
+    for first_waits in [true, false] {
         let bed = Bed::new(layout);
         let client = bed.client();
         let mutex = client.mutex("queue");
         let guard = bed.client().mutex("queue").lock().await.unwrap();
         let held = client.link.on(acquires("queue")).nth(1).hold_replies();
-        let impatient = mutex.clone().polling(Polling::every(ms(10)).attempts(1));
-        let first = queued(if is_patient { &mutex } else { &impatient });
+        let single_attempt = mutex.clone().polling(Polling::every(ms(10)).attempts(1));
+        let first = queued(if first_waits { &mutex } else { &single_attempt });
         held.fired().await;
         let mut queue: Vec<Locking<'_>> = (0..2).map(|_| queued(&mutex)).collect();
         // Let the dispatcher see the direct attempt and wait for its result.
         sleep(ms(50)).await;
         held.release();
-        if is_patient {
+        if first_waits {
             queue.insert(0, first);
         } else {
             let ended = soon("the only attempt", first).await;

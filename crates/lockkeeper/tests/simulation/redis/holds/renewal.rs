@@ -31,13 +31,13 @@ async fn hold(client: &Client, name: &str, lease: Duration) -> MutexGuard {
 
 /// From redisson/redisson#775.
 #[test(paused, model = LAYOUTS)]
-async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
+async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
     let bed = Bed::new(layout);
     let (client, other) = (bed.client_within(ms(150)), bed.client().mutex("stalled"));
     let guard = hold(&client, "stalled", LEASE).await;
     let stall = client.link.on(renewals("stalled")).hold_requests();
     stall.fired().await;
-    // The first renewal fails at the response limit. The hold is doubtful from half of its lease.
+    // The first renewal fails at the response timeout. The hold is doubtful from half of its lease.
     stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
     stays(HoldState::Doubtful, &guard, &other, ms(50)).await;
     assert_eq!(stall.times_fired(), 2);
@@ -147,11 +147,11 @@ async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
     bed.server().remove("deleted");
     assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, PERIOD));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
-    assert_eq!(guard.extend(LEASE).await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(guard.extend(LEASE).await, LossReason::GoneOnServer);
     assert!(!bed.server().exists("deleted"), "a renewal made it again");
     sleep(LEASE * 2).await;
     assert_eq!(client.traffic("deleted")[..2], [1, 2], "a lost hold is not renewed");
-    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     drop(client.mutex("deleted").try_lock().await.unwrap());
 }
 
@@ -204,7 +204,7 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert_eq!(reported, trusted(lease));
     assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
-    assert_eq!(guard.unlock().await, Err(Error::Lost(reason)));
+    assert_lost!(guard.unlock().await, reason);
     client.link.heal();
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     let again = timed(hold(&client, "cut", lease)).await.0;

@@ -20,7 +20,7 @@ async fn a_lost_reply_costs_no_term() {
     assert_eq!(
         leader.unwrap().unwrap().term,
         Some(leadership.token()),
-        "the repeat got the same term"
+        "the retry got the same term"
     );
     client.link.on(releases("lost")).nth(1).black_hole();
     assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
@@ -106,7 +106,7 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     assert_eq!(began.elapsed(), lease + ms(1) + ROUND_TRIP * 2);
     assert!(next.token() > leadership.token());
     client.link.heal();
-    assert_eq!(leadership.unlock().await, Err(Error::Lost(reason)));
+    assert_lost!(leadership.unlock().await, reason);
     assert_eq!(client.inspect("cut").await.unwrap().holders[0].owner, next.owner());
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }

@@ -48,11 +48,11 @@ async fn a_flush_while_held_is_reported() {
         let reader = lock.read().await.unwrap();
         bed.server().flush();
         assert_eq!(soon("the loss", reader.lost()).await, LossReason::GoneOnServer);
-        assert_eq!(reader.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+        assert_lost!(reader.unlock().await, LossReason::GoneOnServer);
         let writer = lock.write().await.unwrap();
         bed.server().flush();
         assert_eq!(soon("the loss", writer.lost()).await, LossReason::GoneOnServer);
-        assert_eq!(writer.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+        assert_lost!(writer.unlock().await, LossReason::GoneOnServer);
         assert_eq!(client.traffic("a")[..2], [2, 2]);
         let reader = lock.read().await.unwrap();
         for _ in 0..30 {

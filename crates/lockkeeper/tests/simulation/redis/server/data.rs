@@ -20,7 +20,7 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     assert_eq!(asked.elapsed(), ms(500) + ROUND_TRIP, "at the first renewal");
     let (next, _) = soon("the lock, without a signal", waiting).await.unwrap().unwrap();
     assert!(next.token() > guard.token(), "although the record of it was flushed");
-    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     client.close().await;
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     bed.nothing_left().await;

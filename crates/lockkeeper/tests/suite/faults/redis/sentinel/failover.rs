@@ -69,7 +69,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     renewed.unlock().await.unwrap();
     fixed.unlock().await.unwrap();
     assert!(!has(&group, promoted, "renewed").await && !has(&group, promoted, "fixed").await);
-    assert_eq!(gone.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    assert_lost!(gone.unlock().await, LossReason::GoneOnServer);
     taken.unlock().await.unwrap();
 }
 
@@ -190,11 +190,11 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     );
     assert!(is_refusal, "{error:?}");
     let free = holder.mutex("free");
-    let patient = tokio::spawn(async move { free.max_wait(SOON).lock().await });
+    let free_lock_call = tokio::spawn(async move { free.max_wait(SOON).lock().await });
     group.nodes()[0]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
-    soon("the lock", patient)
+    soon("the lock", free_lock_call)
         .await
         .unwrap()
         .unwrap()

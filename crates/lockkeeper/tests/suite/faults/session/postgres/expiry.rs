@@ -1,4 +1,5 @@
-//! The server expires nothing by itself, so keepers extend their own sessions and remove those of others.
+//! Tests session expiry. PostgreSQL expires nothing by itself, so each keeper extends its own sessions and removes the
+//! expired sessions of other keepers.
 
 use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState};
@@ -140,6 +141,6 @@ async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
         wait_until("the removal", LONG_TIMEOUT, remove).await;
         timeout(LONG_TIMEOUT, guard.lost()).await.unwrap();
         assert!(lock(&keeper, "a").await.token() > guard.token());
-        assert!(matches!(guard.unlock().await, Err(Error::Lost(_))));
+        assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
     }
 }

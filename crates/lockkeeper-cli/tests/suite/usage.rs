@@ -9,7 +9,7 @@ fn lockkeeper(words: &[&str]) -> Output {
         .env("FORCE_COLOR", "1")
         .env("LOCKKEEPER_URL", "redis://:canary@127.0.0.1:1")
         .output()
-        .expect("the program")
+        .expect("the CLI")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -185,7 +185,7 @@ fn there_is_no_default_server() {
         for empty in [None, Some(("LOCKKEEPER_URL", ""))] {
             let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
             program.env_remove("LOCKKEEPER_URL").envs(empty);
-            let output = program.args(line.split(' ')).output().expect("the program");
+            let output = program.args(line.split(' ')).output().expect("the CLI");
             assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0), "{line}");
             assert!(text(&output.stderr).contains("set LOCKKEEPER_URL"), "{output:?}");
         }
@@ -221,11 +221,15 @@ fn a_common_mistake_gets_a_tip() {
     }
 }
 
-#[test(model = [("run", "--wait"), ("elect", "--once")])]
-fn the_short_help_fits_one_screen((subcommand, option): (&str, &str)) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    let output = program.args([subcommand, "-h"]).env("COLUMNS", "80").output();
-    let help = text(&output.expect("the program").stdout);
-    assert!(help.lines().count() <= 24 && help.contains(option), "{help}");
-    assert!(text(&lockkeeper(&["run", "--help"]).stdout).contains("--max-hold"));
+#[test(model = [
+    ("run", "-h", 24, "--wait"),
+    ("elect", "-h", 24, "--once"),
+    ("run", "--help", 48, "--max-hold"),
+    ("elect", "--help", 48, "--max-hold"),
+])]
+fn the_help_fits_one_or_two_screens((subcommand, flag, lines, option): (&str, &str, usize, &str)) {
+    let mut cli = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
+    let output = cli.args([subcommand, flag]).env("COLUMNS", "80").output();
+    let help = text(&output.expect("the CLI").stdout);
+    assert!(help.lines().count() <= lines && help.contains(option), "{help}");
 }
