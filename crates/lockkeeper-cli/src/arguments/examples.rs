@@ -49,10 +49,6 @@ pub(super) fn matching(path: &str) -> impl Iterator<Item = String> {
     examples.map(|(purpose, line)| format!("  # {purpose}\n  lockkeeper {line}"))
 }
 
-pub(super) fn first_example(path: &str) -> Option<String> {
-    matching(path).next()
-}
-
 /// Formats the examples of a subcommand, such as `scripts load`, as indented paragraphs.
 ///
 /// An empty `path` selects the examples for the top-level help.

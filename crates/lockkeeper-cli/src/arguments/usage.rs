@@ -81,7 +81,11 @@ fn command_with(help: HelpSize) -> clap::Command {
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageError> {
     let words = Vec::from_iter(words);
     let has_long_flag = words.iter().any(|word| word == "--help");
-    let help = if has_long_flag { HelpSize::TwoScreens } else { HelpSize::OneScreen };
+    let help = if has_long_flag {
+        HelpSize::TwoScreens
+    } else {
+        HelpSize::OneScreen
+    };
     let matches = command_with(help).try_get_matches_from(&words);
     let matches = matches.map_err(|error| UsageError(with_tips(error, &words)))?;
     let arguments = Arguments::from_arg_matches(&matches).map_err(UsageError)?;

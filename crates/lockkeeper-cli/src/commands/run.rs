@@ -66,9 +66,10 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         }
         Some(Err(error)) if error.is_lost() && exit != Exit::Lost => {
             let cause = match error {
-                lockkeeper::Error::Lost { reason: lockkeeper::LossReason::GoneOnServer, .. } => {
-                    "the lock is no longer held on the server".to_owned()
-                }
+                lockkeeper::Error::Lost {
+                    reason: lockkeeper::LossReason::GoneOnServer,
+                    ..
+                } => "the lock is no longer held on the server".to_owned(),
                 error => error.to_string(),
             };
             print_error(format_args!(

@@ -3,7 +3,7 @@
 use super::moment::Moment;
 use std::ffi::OsString;
 
-/// The state of the locks when the command starts. `lockkeeper run --help` describes the variables.
+/// The state of the locks when the command starts. `lockkeeper man` describes the variables.
 #[derive(Clone, Debug)]
 pub struct HoldEnvironment {
     /// The held locks, in the order of the command line.

@@ -157,9 +157,9 @@ enum GuardianMessage {
 fn read_message(messages: &mut impl Read) -> io::Result<Option<GuardianMessage>> {
     let mut number = [0; 8];
     match messages.read_exact(&mut number) {
-        Ok(()) => Ok(Some(GuardianMessage::Deadline(Moment::since_boot(Duration::from_millis(
-            u64::from_ne_bytes(number),
-        ))))),
+        Ok(()) => Ok(Some(GuardianMessage::Deadline(Moment::since_boot(
+            Duration::from_millis(u64::from_ne_bytes(number)),
+        )))),
         Err(problem) if problem.kind() == ErrorKind::UnexpectedEof => Ok(Some(GuardianMessage::End)),
         Err(problem) if problem.kind() == ErrorKind::WouldBlock => Ok(None),
         Err(problem) => Err(problem),

@@ -72,14 +72,7 @@ fn help_and_version_are_0_on_standard_output() {
 #[test]
 fn help_explains_the_exit_codes_and_the_environment() {
     let help = text(&lockkeeper(&["run", "--help"]).stdout);
-    for part in [
-        "79 ",
-        "75 ",
-        "128+n",
-        "LOCKKEEPER_TOKEN",
-        "LOCKKEEPER_DEADLINE",
-        "LOCKKEEPER_PASSWORD",
-    ] {
+    for part in ["79 ", "75 ", "128+n", "LOCKKEEPER_TOKEN", "LOCKKEEPER_PASSWORD"] {
         assert!(help.contains(part), "{part} in\n{help}");
     }
 }

@@ -186,7 +186,10 @@ mod tests {
         for margin in (0..2_000).map(Duration::from_millis) {
             let works = |duration| Lease::fixed(duration).terms(Some(margin)).is_ok();
             let shortest = shortest_lease(margin);
-            assert!(works(shortest) && !works(shortest - Duration::from_millis(1)), "{margin:?}");
+            assert!(
+                works(shortest) && !works(shortest - Duration::from_millis(1)),
+                "{margin:?}"
+            );
         }
         assert!(Lease::fixed(Duration::from_millis(45)).terms(None).is_ok());
     }

@@ -153,7 +153,8 @@ fn check_name(text: &str) -> Result<(), Error> {
     }
     Error::check_length(InvalidInput::Name, text, MAX_NAME_BYTES)?;
     if !braces_keep_one_slot(text) {
-        let why = format!("{text:?} has empty or unmatched braces, but they must enclose some text, as in {{orders}}:42");
+        let why =
+            format!("{text:?} has empty or unmatched braces, but they must enclose some text, as in {{orders}}:42");
         return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())

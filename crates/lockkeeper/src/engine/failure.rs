@@ -209,7 +209,7 @@ impl StepError {
             }
             Cause::Tls(fault, detail) => Error::Tls { fault, detail },
             Cause::Refused(refusal, detail) => Error::Refused {
- name,
+                name,
                 refusal,
                 detail,
                 effect,
@@ -221,7 +221,11 @@ impl StepError {
                 nodes,
                 effect,
             },
-            Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { name, confirmed, wanted },
+            Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed {
+                name,
+                confirmed,
+                wanted,
+            },
             Cause::Quarantined { left } => unreachable(format!("the node has restarted, and votes again in {left:?}")),
             Cause::Invalid(error) => *error,
             Cause::NotHeld => Error::lost(&name.unwrap_or_default(), LossReason::GoneOnServer),

@@ -46,7 +46,11 @@ pub(super) const fn outcome_note(effect: Effect) -> &'static str {
 
 /// Formats the name so that it can follow the verb `doing`, as in `acquiring "a"` or `waiting for "a"`.
 pub(super) fn object_of(doing: &str, name: Option<&str>) -> String {
-    if doing == "waiting" { for_name(name) } else { quoted(name) }
+    if doing == "waiting" {
+        for_name(name)
+    } else {
+        quoted(name)
+    }
 }
 
 /// The kind's name with its indefinite article: "an election", "a mutex".

@@ -265,7 +265,10 @@ impl Barrier {
     fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
         let queue = self.queue.get()?;
         if !self.lease.is_renewed() {
-            let detail = format!("the barrier \"{}\" needs Lease::renewed, not Lease::fixed", queue.target.name);
+            let detail = format!(
+                "the barrier \"{}\" needs Lease::renewed, not Lease::fixed",
+                queue.target.name
+            );
             return Err(Error::invalid(InvalidInput::Lease, detail));
         }
         let lease = self.lease.terms(None)?;

@@ -118,17 +118,15 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'sta
             resume_unwind(panic);
         }
         // Without a result, the runtime has shut down and dropped the work.
-        held.await.unwrap_or_else(|_| Err(Error::lost(&shut_down, LossReason::KeeperClosed)))
+        held.await
+            .unwrap_or_else(|_| Err(Error::lost(&shut_down, LossReason::KeeperClosed)))
     })
 }
 
 /// Runs `work` until it finishes or the hold is lost, and then drops it.
 ///
 /// Returns the work's value if it has finished, and the error for the loss if there was one.
-async fn until_lost<F: Future>(
-    inner: &impl Holds,
-    work: impl FnOnce() -> F,
-) -> (Option<F::Output>, Option<Error>) {
+async fn until_lost<F: Future>(inner: &impl Holds, work: impl FnOnce() -> F) -> (Option<F::Output>, Option<Error>) {
     let value = tokio::select! {
         biased;
         // Check the clock before each poll of the work. If the process was paused past the deadline, the work may be

@@ -33,3 +33,9 @@ pub use crate::base::random::seeded::{Seeded, seed};
 pub fn busy(name: &str, time_left: Option<std::time::Duration>) -> crate::Error {
     crate::Error::busy(&name, time_left)
 }
+
+/// Creates the error for a lost hold. A test outside this crate cannot do that, because the variant is not exhaustive.
+#[must_use]
+pub fn lost_error(reason: crate::LossReason) -> crate::Error {
+    crate::Error::lost(&"any name", reason)
+}

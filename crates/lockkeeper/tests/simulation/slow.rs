@@ -103,11 +103,11 @@ async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore)
     let [(keeper, link), _] = keepers(&network, store);
     // With the default lease, a request times out after 3.75 seconds at most.
     let _slow = link.on(Matcher::any()).delay_requests(secs(5));
-    let barrier = keeper.barrier("a", 1).lease(secs(120));
+    let barrier = keeper.barrier("a", 1).lease(Lease::renewed(secs(120)));
     let round = timeout(secs(10), barrier.wait()).await;
     assert!(matches!(round, Ok(Ok(_))), "{round:?}");
 
-    let pair = keeper.barrier("b", 2).lease(secs(120));
+    let pair = keeper.barrier("b", 2).lease(Lease::renewed(secs(120)));
     assert!(timeout(secs(10), pair.wait()).await.is_err());
     assert!(!keeper.close_within(secs(10)).await.timed_out, "it has not left");
 }
@@ -215,7 +215,7 @@ async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_al
 async fn a_participant_retries_within_its_lease_while_other_calls_are_answered() {
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), (other, _)] = keepers(&network, SlowStore::Redis);
-    let [early, late] = [&keeper, &other].map(|keeper| keeper.barrier("a", 2).lease(secs(12)));
+    let [early, late] = [&keeper, &other].map(|keeper| keeper.barrier("a", 2).lease(Lease::renewed(secs(12))));
     let arriving_late = async {
         sleep(secs(3)).await;
         let silent = link.on(Matcher::requests().named("a")).black_hole();
@@ -244,7 +244,11 @@ async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
     let (_seeded, network) = (seed(1), Network::new());
     let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
-    let result = beside_quick_calls(&keeper, keeper.barrier("a", 2).lease(secs(3_600)).wait()).await;
+    let result = beside_quick_calls(
+        &keeper,
+        keeper.barrier("a", 2).lease(Lease::renewed(secs(3_600))).wait(),
+    )
+    .await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 

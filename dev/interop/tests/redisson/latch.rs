@@ -36,7 +36,7 @@ async fn counts_agree() {
             java.tell("latch countDown latch-1").await;
             assert_eq!(latch.count().await.unwrap(), left + 1);
             assert_eq!(latch.count_down().await.unwrap(), left);
-            assert_eq!(java.ask::<u64>("latch getCount latch-1").await, left);
+            assert_eq!(java.ask::<u32>("latch getCount latch-1").await, left);
         }
         java.tell("latch countDown latch-1").await;
         assert_eq!(latch.count_down().await.unwrap(), 0);

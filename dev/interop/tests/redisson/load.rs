@@ -173,7 +173,11 @@ async fn judge(server: &RedisServer, files: &[PathBuf]) {
     }
     println!("grants {counted:?}, refused {not_granted:?}");
     history.assert_sound();
-    assert_eq!(not_granted.get("stuck"), None, "a wait of 30 seconds ended without a grant");
+    assert_eq!(
+        not_granted.get("stuck"),
+        None,
+        "a wait of 30 seconds ended without a grant"
+    );
     for contended in contended() {
         for name in &contended.names() {
             match contended.limit {

@@ -167,10 +167,7 @@ async fn java_frees_ours_by_force() {
     stage().listening(&channel("mutex-7"), 1).await;
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
     let next = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
-    assert!(matches!(
-        guard.unlock().await,
-        Err(Error::Lost(lockkeeper::LossReason::GoneOnServer))
-    ));
+    lockkeeper_testkit::assert_lost!(guard.unlock().await, lockkeeper::LossReason::GoneOnServer);
     assert!(next.token().get() > 0);
     next.unlock().await.unwrap();
 }

@@ -34,7 +34,7 @@ async fn numbers_agree() {
     let (java, keeper) = (stage().thread("permits-1"), stage().keeper().await);
     let semaphore = semaphore(&keeper, "permits-1", 3).await;
     let agreed = async || {
-        let java: (i64, i64, i64) = (
+        let java: (i64, u32, i64) = (
             java.ask("permits availablePermits permits-1").await,
             java.ask("permits acquiredPermits permits-1").await,
             java.ask("permits getPermits permits-1").await,

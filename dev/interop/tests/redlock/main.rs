@@ -78,10 +78,7 @@ async fn each_holds_and_the_other_finds_it_busy() {
     let mutex = stage.mutex("a").await;
     assert!(acquires(&peer, "a", 0).await);
     let busy = mutex.try_lock().await;
-    assert!(
-        matches!(busy, Err(Error::Busy { time_left: Some(_), .. })),
-        "{busy:?}"
-    );
+    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     let value: String = peer.ask("lock value a").await;

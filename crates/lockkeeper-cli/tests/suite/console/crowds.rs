@@ -23,7 +23,9 @@ fn is_answered(authority: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect(authority) else {
         return false;
     };
-    stream.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(2)))
+        .expect("a timeout");
     let request = format!("GET /api/locks HTTP/1.1\r\nhost: {authority}\r\nconnection: close\r\n\r\n");
     let mut response = String::new();
     stream.write_all(request.as_bytes()).is_ok()

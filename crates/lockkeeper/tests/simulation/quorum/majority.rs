@@ -183,8 +183,9 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
         } else {
             None
         };
-        let expired = Err(Error::Lost(LossReason::DeadlinePassed));
-        assert_eq!(timed(guard.unlock()).await, (expired, Duration::ZERO));
+        let (unlocked, took) = timed(guard.unlock()).await;
+        assert_lost!(unlocked, LossReason::DeadlinePassed);
+        assert_eq!(took, Duration::ZERO);
         if let Some(next) = next {
             assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
         }
@@ -226,7 +227,7 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
         [guard.owner()]
     );
     assert_eq!(found.token, Some(guard.token()));
-    let seen = found.nodes.iter().map(|node| &*node.1.as_ref().unwrap()[0].owner);
+    let seen = found.nodes.iter().map(|node| &*node.holders.as_ref().unwrap()[0].owner);
     assert!(
         seen.eq(nodes.all().map(|node| if node == 0 { &peer } else { guard.owner() })),
         "{found:?}"
@@ -236,10 +237,10 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
     guard.unlock().await.unwrap();
     let found = client.inspect("a").await.unwrap();
     assert!(!found.is_held(), "{found:?}");
-    assert_eq!(found.nodes[0].1.as_ref().unwrap()[0].owner, peer);
+    assert_eq!(found.nodes[0].holders.as_ref().unwrap()[0].owner, peer);
 
     bed.network.stop(1);
-    assert_eq!(client.inspect("a").await.unwrap().nodes[1].1, None);
+    assert_eq!(client.inspect("a").await.unwrap().nodes[1].holders, None);
 }
 
 #[test(paused, model = QUORUMS)]

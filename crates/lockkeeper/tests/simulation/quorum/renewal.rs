@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
+use lockkeeper::{HoldState, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::{Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_late_grant_is_revoked, forget, held_on, on};

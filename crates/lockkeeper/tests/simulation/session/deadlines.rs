@@ -1,7 +1,7 @@
 //! A hold ends with its lease or with its session, whichever is first.
 
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{Error, HoldState, Lease, LossReason};
+use lockkeeper::{HoldState, Lease, LossReason};
 use tokio::time::sleep;
 
 use super::*;

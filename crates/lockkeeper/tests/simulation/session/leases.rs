@@ -47,7 +47,7 @@ async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: F
     let site = Site::on(flavour);
     let [crashing, other] = site.processes().await;
     for lease in [60, 3] {
-        let barrier = crashing.barrier("a", 4).lease(secs(lease));
+        let barrier = crashing.barrier("a", 4).lease(Lease::renewed(secs(lease)));
         spawn(async move { drop(barrier.wait().await) });
     }
     sleep(secs(25)).await;

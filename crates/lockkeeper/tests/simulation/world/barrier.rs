@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{BarrierRound, Error, Keeper};
+use lockkeeper::{BarrierRound, Error, Keeper, Lease};
 use tokio::sync::SetOnce;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -101,7 +101,7 @@ impl Gathering {
         self.arrivals.set(self.arrivals.get() + 1);
         let is_cancelled = fastrand::bool();
         let call = self.world.call("waiting", async |keeper| {
-            let mut barrier = keeper.barrier(&self.name, self.parties).lease(LEASE);
+            let mut barrier = keeper.barrier(&self.name, self.parties).lease(Lease::renewed(LEASE));
             let (max_wait, called) = (gives_up_after.filter(|_| !is_cancelled), self.world.now());
             if let Some(wait_timeout) = max_wait {
                 barrier = barrier.max_wait(wait_timeout);

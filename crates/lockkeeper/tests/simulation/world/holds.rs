@@ -159,7 +159,7 @@ async fn work(
     let state = handle.map(|hold| hold.state());
     world.note(client, format_args!("ends its work, {state:?}"));
     if let Some(HoldState::Lost(reason)) = state {
-        judge(Err(Error::Lost(reason)))?;
+        judge(Err(lockkeeper::simulation::lost_error(reason)))?;
     }
     Ok(())
 }

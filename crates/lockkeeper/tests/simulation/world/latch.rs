@@ -83,7 +83,7 @@ impl LatchRound {
                 keeper.latch(&self.name).count_down().await
             });
             if let Some(left) = call.await? {
-                self.counts_left.borrow_mut().push(left);
+                self.counts_left.borrow_mut().push(left.into());
                 return Ok(());
             }
         }

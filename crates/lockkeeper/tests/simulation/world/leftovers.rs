@@ -85,7 +85,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
         let is_on_a_node = found
             .nodes
             .iter()
-            .any(|(_, holders)| holders.as_ref().is_some_and(|all| !all.is_empty()));
+            .any(|node| node.holders.as_ref().is_some_and(|all| !all.is_empty()));
         if found.is_held() || is_on_a_node || !found.waiting.is_empty() {
             return Err((Violation::Leaked, format!("{found:?}")));
         }

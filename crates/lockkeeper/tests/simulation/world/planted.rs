@@ -2,8 +2,8 @@
 //! the simulation must report it.
 
 use futures_util::FutureExt;
-use lockkeeper::Keeper;
 use lockkeeper::simulation::{Fault, RedisDefect, SessionDefect};
+use lockkeeper::{Keeper, Lease};
 
 use super::checker::Violation;
 use super::exhaustive::{long_hold, partitions_after_slow_replies};
@@ -178,7 +178,7 @@ impl Meddling {
             Self::CountsDownEarly => (Object::Latch, Violation::LatchOpenedEarly, count_down),
             Self::CountsDownInBetween => (Object::Latch, Violation::Miscounted, count_down),
             Self::JoinsABarrier => (Object::Barrier, Violation::BarrierOpenedShort, |keeper| {
-                async { drop(keeper.barrier(NAMES[0], 2).lease(LEASE).wait().await) }.boxed_local()
+                async { drop(keeper.barrier(NAMES[0], 2).lease(Lease::renewed(LEASE)).wait().await) }.boxed_local()
             }),
             Self::LeavesAKey => (Object::Mutex, Violation::Leaked, |keeper| {
                 async { drop(keeper.latch("forgotten").try_set_count(1).await) }.boxed_local()

@@ -93,9 +93,10 @@ impl Object {
                 self,
                 Self::Mutex | Self::PlainMutex | Self::MultiMutex | Self::AllOf | Self::AnyOf
             ),
-            Store::Etcd | Store::ZooKeeper | Store::Postgres => {
-                !matches!(self, Self::PlainMutex | Self::RedissonFencedMutex | Self::CountingSemaphore)
-            }
+            Store::Etcd | Store::ZooKeeper | Store::Postgres => !matches!(
+                self,
+                Self::PlainMutex | Self::RedissonFencedMutex | Self::CountingSemaphore
+            ),
         }
     }
 }

@@ -1,9 +1,8 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Barrier, BarrierRound, Error, InvalidInput, ObjectKind};
+use lockkeeper::{Barrier, BarrierRound, Error, InvalidInput, Lease, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -30,9 +29,13 @@ pub(super) async fn becomes(barrier: &Barrier, waiting: u32) {
 }
 
 /// The numbers of parties and of waiting participants, and 1 if the barrier is broken.
-pub(super) async fn counts(stage: &Stage, name: &str) -> [i64; 3] {
+pub(super) async fn counts(stage: &Stage, name: &str) -> [u32; 3] {
     let found = stage.keeper().await.inspect(name).await.unwrap();
-    ["parties", "waiting", "broken"].map(|count| found.counts[count])
+    [
+        found.parties().unwrap(),
+        found.waiting.len().try_into().unwrap(),
+        found.is_broken().into(),
+    ]
 }
 
 pub(super) fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
@@ -107,20 +110,22 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let barriers = seen_by(&stage, 2, "looked at", 3).await;
     let keeper = stage.keeper().await;
     let lease = Duration::from_secs(60);
-    let first = coming(&barriers[0].clone().lease(lease));
+    let first = coming(&barriers[0].clone().lease(Lease::renewed(lease)));
     becomes(&barriers[1], 1).await;
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert_eq!(found.waiting.len(), 1);
     stage.check_ttl(found.waiting[0].time_left, lease / 2..=lease);
-    let counts = |waiting, broken| BTreeMap::from([("parties", 3), ("waiting", waiting), ("broken", broken)]);
-    assert_eq!(found.counts, counts(1, 0));
+    assert_eq!((found.parties(), found.is_broken()), (Some(3), false));
     let second = coming(&barriers[1]);
     becomes(&barriers[1], 2).await;
     cancel(second).await;
     is_broken(&soon("the first", first).await.unwrap(), "looked at");
     let found = keeper.inspect("looked at").await.unwrap();
-    assert_eq!((found.counts, found.waiting), (counts(0, 1), Vec::new()));
+    assert_eq!(
+        (found.parties(), found.is_broken(), found.waiting),
+        (Some(3), true, Vec::new())
+    );
 }
 
 #[test(on = STAGES)]
@@ -229,7 +234,7 @@ async fn an_attempt_during_the_action_changes_nothing(stage: Stage) {
 async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     let barriers = seen_by(&stage, 2, "patient", 2).await;
     let lease = ms(200);
-    let waiting = coming(&barriers[0].clone().lease(lease));
+    let waiting = coming(&barriers[0].clone().lease(Lease::renewed(lease)));
     becomes(&barriers[1], 1).await;
     tokio::time::sleep(lease * 4).await;
     assert!(!waiting.is_finished());
@@ -341,7 +346,13 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
             ..
         })
     ));
-    let hasty = keeper.barrier("x", 1).lease(Duration::ZERO).wait().await;
+    let hasty = keeper
+        .barrier("x", 1)
+        .lease(Lease::renewed(Duration::ZERO))
+        .wait()
+        .await;
     assert_invalid(hasty, "lease: 0ns is too short");
+    let fixed = keeper.barrier("x", 1).lease(Lease::fixed(Duration::from_secs(30))).wait().await;
+    assert_invalid(fixed, "lease: the barrier \"x\" needs Lease::renewed");
     assert_eq!(keeper.round_trips(), before);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use lockkeeper::{Error, Keeper};
+use lockkeeper::{Error, Keeper, Lease};
 
 use super::barrier::{becomes, coming, counts, is_broken, seen_by};
 use super::capability::Capability;
@@ -126,7 +126,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
         keeper.embedded_peer().unwrap()
     };
     let lease = Duration::from_millis(400);
-    gone.spawn(async move { peer.barrier("deaf", 3).lease(lease).wait().await });
+    gone.spawn(async move { peer.barrier("deaf", 3).lease(Lease::renewed(lease)).wait().await });
     becomes(&barrier, 2).await;
     gone.shutdown_background();
     clock.go_on();

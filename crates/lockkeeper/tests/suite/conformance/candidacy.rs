@@ -15,8 +15,6 @@ const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::Election]).and_k
 /// The default lease, within which a leader learns of a loss.
 const LEASE: Duration = Duration::from_secs(30);
 
-const RESIGNED: Error = Error::Lost(LossReason::Resigned);
-
 async fn elected(candidacy: &mut Candidacy) -> Token {
     soon("a term", candidacy.changed()).await.unwrap().expect("a term")
 }
@@ -42,10 +40,8 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
     assert_eq!((reason, resigned), (LossReason::Resigned, Ok(())));
     assert!(!leader.is_leader(), "two holders");
     assert!(elected(&mut standby).await > term, "a token has fallen");
-    assert_eq!(
-        [leader.changed().await, leader.changed().await],
-        [Ok(None), Err(RESIGNED)]
-    );
+    assert_eq!(leader.changed().await, Ok(None));
+    assert_lost!(leader.changed().await, LossReason::Resigned);
     assert_eq!(soon("a second resignation", leader.resign()).await, Ok(()));
 }
 
@@ -70,7 +66,7 @@ async fn a_standby_that_has_withdrawn_is_not_elected(stage: Stage) {
     assert_eq!(soon("the resignation", resigned.resign()).await, Ok(()));
     leadership.unlock().await.unwrap();
     elected(&mut standing(&first).await).await;
-    assert_eq!(resigned.changed().await, Err(RESIGNED));
+    assert_lost!(resigned.changed().await, LossReason::Resigned);
 }
 
 #[test(on = STAGES.shared_layer())]

@@ -25,13 +25,16 @@ pub(crate) enum Capability {
 /// Otherwise a wrong declaration could skip cases unnoticed.
 #[test(on = STAGES.core().and_kubernetes())]
 async fn a_stage_rejects_exactly_what_it_lacks(stage: Stage) {
-    use Capability::{CountingSemaphore, Election, RedissonFencedMutex, OtherObjects, PlainLayout};
+    use Capability::{CountingSemaphore, Election, OtherObjects, PlainLayout, RedissonFencedMutex};
 
     let keeper = stage.keeper().await;
     let plain = keeper.mutex("plain").layout(Layout::Plain);
     for (capability, result) in [
         (PlainLayout, plain.lock().await.map(drop)),
-        (RedissonFencedMutex, keeper.redisson_fenced_mutex("fenced").lock().await.map(drop)),
+        (
+            RedissonFencedMutex,
+            keeper.redisson_fenced_mutex("fenced").lock().await.map(drop),
+        ),
         (CountingSemaphore, keeper.counting_semaphore("n").release(1).await),
         (Election, keeper.election("election").campaign().await.map(drop)),
         (OtherObjects, keeper.fair_mutex("fair").lock().await.map(drop)),

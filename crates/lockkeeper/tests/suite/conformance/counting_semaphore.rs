@@ -321,5 +321,5 @@ async fn inspection_reports_what_is_available(stage: Stage) {
         (found.kind, found.is_held()),
         (Some(ObjectKind::CountingSemaphore), false)
     );
-    assert_eq!(found.counts.get("available"), Some(&3));
+    assert_eq!(found.available_permits(), Some(3));
 }

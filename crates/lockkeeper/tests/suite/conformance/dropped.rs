@@ -72,7 +72,14 @@ fn calls() -> Vec<(&'static str, Make)> {
         ),
         (
             "fenced",
-            call(move |keeper| async move { keeper.redisson_fenced_mutex("fenced").lease(lease).lock().await.map(drop) }),
+            call(move |keeper| async move {
+                keeper
+                    .redisson_fenced_mutex("fenced")
+                    .lease(lease)
+                    .lock()
+                    .await
+                    .map(drop)
+            }),
         ),
         (
             "spin",

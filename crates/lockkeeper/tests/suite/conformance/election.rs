@@ -201,7 +201,7 @@ async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
     assert_eq!(second.force_unlock("deposed").await, Ok(false));
     let next = second.election("deposed").campaign().await.unwrap();
     assert!(next.token() > leadership.token());
-    assert_eq!(leadership.unlock().await, Err(GONE));
+    assert_lost!(leadership.unlock().await, GONE);
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
 }
 

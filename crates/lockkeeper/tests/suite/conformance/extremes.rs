@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, InvalidInput, Keeper, KeeperBuilder};
+use lockkeeper::{Error, InvalidInput, Keeper, KeeperBuilder, Lease};
 
 use super::capability::Capability;
 use super::timing::times_out;
@@ -87,7 +87,11 @@ async fn timeouts_without_end_are_long_ones(stage: Stage) {
     held.unlock().await.unwrap();
     soon("the next", next).await.unwrap().unwrap();
 
-    let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
+    let reported = holder
+        .barrier("meet", 2)
+        .lease(Lease::renewed(Duration::MAX))
+        .wait()
+        .await;
     assert!(
         matches!(
             reported,
@@ -102,17 +106,21 @@ async fn timeouts_without_end_are_long_ones(stage: Stage) {
     assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());
     assert!(slots.try_set_permits_for(1, Duration::ZERO).await.is_err());
     assert!(slots.set_permits(u32::MAX).await.is_err());
-    slots.add_permits(i32::MIN).await.unwrap();
-    slots.add_permits(i32::MIN).await.unwrap();
-    assert_eq!(slots.available_permits().await.unwrap(), 2 * i64::from(i32::MIN));
+    let most = i64::from(i32::MAX);
+    for too_many in [i64::MIN, -most - 1, most + 1] {
+        assert!(slots.add_permits(too_many).await.is_err());
+    }
+    slots.add_permits(-most).await.unwrap();
+    slots.add_permits(-most).await.unwrap();
+    assert_eq!(slots.available_permits().await.unwrap(), -2 * most);
     slots.set_permits(i32::MAX.cast_unsigned()).await.unwrap();
-    slots.add_permits(i32::MAX).await.unwrap();
+    slots.add_permits(most).await.unwrap();
     assert_eq!(slots.drain_permits().await.unwrap(), 2 * i32::MAX.cast_unsigned());
     assert!(slots.acquire_many(u32::MAX).await.is_err());
     assert_eq!(slots.total_permits().await.unwrap(), 0);
     let latch = holder.latch("latch");
     assert!(latch.try_set_count(u32::MAX).await.unwrap());
-    assert_eq!(latch.count_down().await.unwrap(), u64::from(u32::MAX) - 1);
+    assert_eq!(latch.count_down().await.unwrap(), u32::MAX - 1);
     assert!(latch.remove().await.unwrap());
     let waited = soon("a long wait", holder.latch("none").max_wait(Duration::MAX).wait()).await;
     assert!(waited.is_ok(), "{waited:?}");

@@ -1,6 +1,6 @@
 //! An operator releases semaphore permits by force.
 
-use lockkeeper::{Error, HoldState, Lease, LossReason};
+use lockkeeper::{HoldState, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;

@@ -182,7 +182,9 @@ async fn a_forced_unlock_ends_the_hold_or_else_clears_the_mark(stage: Stage) {
     let run = Run::start(&one.due(hour(1))).await;
     assert_eq!(keeper.force_unlock("job").await, Ok(true));
     let result = run.end(End::Fails).await.unwrap();
-    assert!(result == Err(Error::Closed) || result == Err(GONE), "{result:?}");
+    if result != Err(Error::Closed) {
+        assert_lost!(result, GONE);
+    }
     assert_eq!(runs(&other).await, Ok(false));
 
     assert_eq!(keeper.force_unlock("job").await, Ok(true));

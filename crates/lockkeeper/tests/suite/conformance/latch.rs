@@ -121,7 +121,7 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
         reported.push(down.await.unwrap().unwrap());
     }
     reported.sort_unstable();
-    assert_eq!(reported, (0..u64::from(MANY)).collect::<Vec<_>>(), "each number once");
+    assert_eq!(reported, (0..MANY).collect::<Vec<_>>(), "each number once");
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Open));
     }
@@ -262,7 +262,7 @@ async fn inspection_reports_the_count(stage: Stage) {
     keeper.latch("told").count_down().await.unwrap();
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Latch));
-    assert_eq!(found.counts.get("count"), Some(&3));
+    assert_eq!((found.latch_count(), found.number()), (Some(3), None));
     assert!(found.holders.is_empty() && found.layout.is_none());
     keeper.latch("told").remove().await.unwrap();
     assert_eq!(keeper.inspect("told").await.unwrap().kind, None);

@@ -47,10 +47,10 @@ mod thousands;
 mod timing;
 mod waiting;
 
-use lockkeeper::{Error, LossReason};
+use lockkeeper::LossReason;
 
 pub(crate) use self::table::Stages;
 use crate::fixture::Stage;
 
-/// The error for a hold that was removed on the server.
-const GONE: Error = Error::Lost(LossReason::GoneOnServer);
+/// The reason for the loss of a hold that was removed on the server.
+const GONE: LossReason = LossReason::GoneOnServer;

@@ -123,7 +123,7 @@ async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     let hold = soon("the start", has_started).await.unwrap();
     assert!(keepers.iter().all(|keeper| keeper.stats().carried == 1));
     assert!(other.force_unlock("b").await.unwrap());
-    assert_eq!(soon("the loss", work).await.unwrap().unwrap_err(), GONE);
+    assert_lost!(soon("the loss", work).await.unwrap(), GONE);
     assert!(matches!(hold.state(), HoldState::Lost(_)));
     for name in NAMES {
         becomes_free(&other, name).await;

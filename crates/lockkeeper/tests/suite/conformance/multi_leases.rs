@@ -47,10 +47,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     assert_eq!(renewed.state(), HoldState::Held);
     assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
-    assert!(matches!(
-        fixed.unlock().await,
-        Err(Error::Lost(LossReason::DeadlinePassed))
-    ));
+    assert_lost!(fixed.unlock().await, LossReason::DeadlinePassed);
 }
 
 #[test(on = STAGES)]
@@ -74,10 +71,7 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
     assert!(second.force_unlock("b").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
-    assert!(matches!(
-        guard.unlock().await,
-        Err(Error::Lost(LossReason::GoneOnServer))
-    ));
+    assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     for name in NAMES {
         becomes_free(&second, name).await;
     }
@@ -90,7 +84,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
         let guard = first.multi_mutex(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
-        assert_eq!(guard.unlock().await, Err(GONE));
+        assert_lost!(guard.unlock().await, GONE);
         for name in NAMES {
             assert_eq!(
                 is_free(&second, name).await,

@@ -162,7 +162,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     assert!(next.token() > guard.token());
     // The owner that an operator saw may be gone. The current holder must keep the lock.
     assert_eq!(keeper.force_unlock_holder("forced", guard.owner()).await, Ok(false));
-    assert_eq!(guard.unlock().await.unwrap_err(), GONE);
+    assert_lost!(guard.unlock().await, GONE);
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert_eq!(other.force_unlock_holder("forced", guard.owner()).await, Ok(true));

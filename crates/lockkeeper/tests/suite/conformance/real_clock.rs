@@ -74,7 +74,10 @@ async fn the_other_kinds_are_renewed_until_they_are_removed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let all = every_kind(&first).lease(Lease::renewed(RENEWED));
     let guard = all.lock().await.unwrap();
-    let (barrier, other) = (first.barrier("barrier", 2).lease(RENEWED), second.barrier("barrier", 2));
+    let (barrier, other) = (
+        first.barrier("barrier", 2).lease(Lease::renewed(RENEWED)),
+        second.barrier("barrier", 2),
+    );
     let participant = coming(&barrier);
     becomes(&other, 1).await;
 

@@ -235,7 +235,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
     assert_eq!(operator.force_unlock("force").await, Ok(true));
     for reader in [one, other] {
-        assert_eq!(reader.unlock().await.unwrap_err(), GONE);
+        assert_lost!(reader.unlock().await, GONE);
     }
     for by_owner in [false, true] {
         let writer = first.write().await.unwrap();
@@ -247,7 +247,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
         };
         assert_eq!(freed, Ok(true));
         let reader = soon("the reader who waited", waiting).await.unwrap();
-        assert_eq!(writer.unlock().await.unwrap_err(), GONE);
+        assert_lost!(writer.unlock().await, GONE);
         assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
     }
 }

@@ -129,7 +129,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     drop(reader);
     assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let other = first.read().await.unwrap();
-    assert_eq!(writer.downgrade().await.unwrap_err(), GONE);
+    assert_lost!(writer.downgrade().await, GONE);
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
 }
 

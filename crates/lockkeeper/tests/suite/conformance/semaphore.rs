@@ -16,7 +16,7 @@ use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Returns the available, held and total permits.
-pub(super) async fn counts(semaphore: &Semaphore) -> (i64, i64, i64) {
+pub(super) async fn counts(semaphore: &Semaphore) -> (i64, u32, i64) {
     (
         semaphore.available_permits().await.unwrap(),
         semaphore.acquired_permits().await.unwrap(),
@@ -202,10 +202,7 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
         .await
         .unwrap();
     assert_just_expired(started, ms(200));
-    assert!(matches!(
-        ending.unlock().await,
-        Err(Error::Lost(LossReason::DeadlinePassed))
-    ));
+    assert_lost!(ending.unlock().await, LossReason::DeadlinePassed);
     assert_eq!(
         counts(&semaphore).await,
         (0, 1, 1),

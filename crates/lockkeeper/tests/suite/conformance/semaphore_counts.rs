@@ -161,7 +161,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(semaphore.remove().await, Ok(true));
     assert_eq!(semaphore.remove().await, Ok(false));
 
-    assert_eq!(held.unlock().await.unwrap_err(), GONE);
+    assert_lost!(held.unlock().await, GONE);
     drop(dropped);
     // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
@@ -196,7 +196,7 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
     tokio::time::sleep(ms(2)).await;
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
-    assert_eq!(permit.unlock().await.unwrap_err(), GONE);
+    assert_lost!(permit.unlock().await, GONE);
     assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
 }
 
@@ -248,7 +248,10 @@ async fn inspection_reports_permits_and_holders(stage: Stage) {
     let permit = semaphore.acquire_many(2).await.unwrap();
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Semaphore));
-    assert_eq!((found.counts["available"], found.counts["acquired"]), (3, 2));
+    assert_eq!(
+        (found.available_permits(), found.acquired_permits()),
+        (Some(3), Some(2))
+    );
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
     for holder in &found.holders {

@@ -104,7 +104,7 @@ impl Procedure {
                 assert_eq!(end, LatchEnd::Open);
             }
             Self::Barrier => {
-                let [first, second] = [keeper, other].map(|keeper| keeper.barrier(name, 2).lease(LONG));
+                let [first, second] = [keeper, other].map(|keeper| keeper.barrier(name, 2).lease(Lease::renewed(LONG)));
                 let (first, second) = tokio::try_join!(first.wait(), async {
                     wait_until("the arrival", LONG_TIMEOUT, async || second.waiting().await == Ok(1)).await;
                     second.wait().await

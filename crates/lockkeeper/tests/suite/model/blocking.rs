@@ -54,8 +54,7 @@ fn a_fixed_lease_ends(layout: Layout) {
     let (guard, mutex) = (fixed.blocking_lock().unwrap(), second.mutex("a").layout(layout));
     let next = ends_after_span(&clock, &second, || mutex.blocking_lock().unwrap().into_async());
     assert!(next.token() > guard.token());
-    let lost = Error::Lost(LossReason::DeadlinePassed);
-    assert_eq!(guard.extend(Duration::from_secs(1)), Err(lost.clone()));
-    assert_eq!(guard.unlock(), Err(lost));
+    assert_lost!(guard.extend(Duration::from_secs(1)), LossReason::DeadlinePassed);
+    assert_lost!(guard.unlock(), LossReason::DeadlinePassed);
     assert_eq!(second.block_on(next.unlock()), Ok(Unlocked::Freed));
 }

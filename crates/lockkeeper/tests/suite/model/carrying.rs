@@ -68,7 +68,7 @@ async fn a_loss_cancels_the_work() {
     let mutex = Keeper::embedded().mutex("a").lease(Lease::fixed(SECOND));
     let error = timeout(SECOND, mutex.carry(slow)).await.unwrap().unwrap_err();
     assert!(error.is_lost());
-    assert_lost!(Err::<(), _>(error), LossReason::DeadlinePassed);
+    assert_eq!(error.to_string(), "the hold on \"a\" was lost: its deadline passed");
     assert_eq!(mutex.run(slow).await, Err(error));
 }
 
@@ -80,11 +80,11 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
         let keeper = keeper.clone();
         move |_| async move { keeper.force_unlock("a").await.and(result) }
     };
-    let (gone, own) = (Error::Lost(LossReason::GoneOnServer), Error::Closed);
-    assert_eq!(mutex.carry(forced(Ok(1))).await, Err(gone.clone()));
+    let (gone, own) = (LossReason::GoneOnServer, Error::Closed);
+    assert_lost!(mutex.carry(forced(Ok(1))).await, gone);
     assert_eq!(mutex.carry(forced(Err(own.clone()))).await, Err(own.clone()));
     assert_eq!(mutex.run(forced(Err(own.clone()))).await, Err(own));
-    assert_eq!(mutex.run(forced(Ok(1))).await, Err(gone));
+    assert_lost!(mutex.run(forced(Ok(1))).await, gone);
 }
 
 #[test]

@@ -134,10 +134,7 @@ async fn local_waiters_take_over_when_the_holders_lease_ends() {
         started.elapsed()
     );
     assert!(next.token() > guard.token());
-    assert!(matches!(
-        guard.unlock().await,
-        Err(Error::Lost(LossReason::DeadlinePassed))
-    ));
+    assert_lost!(guard.unlock().await, LossReason::DeadlinePassed);
     assert_eq!(next.state(), HoldState::Held);
 }
 

@@ -194,11 +194,21 @@ impl RedisConfig {
     /// Describes the server for messages: its host and port, its socket path, or the master's name and the sentinels.
     pub(crate) fn server(&self) -> String {
         match (&self.sentinels, self.host_and_port()) {
-            (Some(SentinelConfig { master, hosts, announced, .. }), _) => {
+            (
+                Some(SentinelConfig {
+                    master,
+                    hosts,
+                    announced,
+                    ..
+                }),
+                _,
+            ) => {
                 let hosts: Vec<_> = hosts.iter().map(|(host, port)| authority(host, *port)).collect();
                 let hosts = hosts.join(",");
                 match announced {
-                    Some(address) => format!("{address} (the address that the sentinels {hosts} announce for {master})"),
+                    Some(address) => {
+                        format!("{address} (the address that the sentinels {hosts} announce for {master})")
+                    }
                     None => format!("{master} of {hosts}"),
                 }
             }

@@ -213,7 +213,7 @@ fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConf
     let placeholder = ConnectionAddr::Tcp("localhost".to_owned(), DEFAULT_PORT);
     Ok(RedisConfig {
         sentinels: Some(SentinelConfig {
- announced: None,
+            announced: None,
             master: master.to_owned(),
             hosts,
             login: login.unwrap_or_default(),

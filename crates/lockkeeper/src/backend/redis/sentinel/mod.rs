@@ -98,7 +98,10 @@ impl Sentinels {
 
     /// The master that the latest lookup has found.
     pub(super) fn last_endpoint(&self) -> Option<Arc<Endpoint>> {
-        lock(&self.state).master.as_ref().map(|(_, endpoint)| Arc::clone(endpoint))
+        lock(&self.state)
+            .master
+            .as_ref()
+            .map(|(_, endpoint)| Arc::clone(endpoint))
     }
 
     /// Builds the error for a lookup without a majority. A vote is `None` if that sentinel does not know the master's

@@ -123,9 +123,11 @@ const REPAIR_ADVICE: &str = "if this persists, compare the schema with the SQL t
 pub(super) const PRIMARY_ADVICE: &str =
     "name the primary in the URL, or all servers, as in postgres://one,two/database";
 
-pub(crate) fn quoted_role(config: &PostgresConfig) -> String {
+/// The `GRANT` statements that this login's role needs for locking.
+pub(crate) fn grants_for_role(config: &PostgresConfig) -> String {
     let user = config.session.options.login.user.as_deref();
-    format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""))
+    let role = format!("\"{}\"", user.unwrap_or("app").replace('"', "\"\""));
+    crate::postgres::grants(&config.quoted_schema, &role)
 }
 
 /// The advice for a role that may not create or use the schema.

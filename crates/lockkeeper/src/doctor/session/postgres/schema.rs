@@ -5,8 +5,7 @@
 
 use super::facts::PostgresFacts;
 use crate::backend::session::postgres::PostgresConfig;
-use crate::backend::session::postgres::error::quoted_role;
-use crate::postgres::grants;
+use crate::backend::session::postgres::error::grants_for_role;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::engine::{Cause, StepError};
@@ -58,7 +57,7 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
         let found = format!(
             "the role lacks {}; it needs: {}",
             facts.missing_rights.join("; "),
-            grants(&config.quoted_schema, &quoted_role(config))
+            grants_for_role(config)
         );
         out.add(Serious, "missing-rights", &found)
             .why("Locks cannot be acquired or released.")

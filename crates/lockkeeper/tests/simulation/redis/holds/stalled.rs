@@ -41,7 +41,11 @@ async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let freed = Instant::now();
     held.unlock().await.unwrap();
     let (_guard, got) = timed(behind).await.0.unwrap().unwrap();
-    assert_eq!(got - freed, ROUND_TRIP * 3, "a busy reply, a subscription and an acquire");
+    assert_eq!(
+        got - freed,
+        ROUND_TRIP * 3,
+        "a busy reply, a subscription and an acquire"
+    );
 }
 
 #[test(paused)]

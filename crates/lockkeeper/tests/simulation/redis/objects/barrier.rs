@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::Error;
+use lockkeeper::{Error, Lease};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +13,7 @@ const LEASE: Duration = ms(1_500);
 
 /// Arrives in a spawned task, which returns the round.
 async fn arrive(client: &Client, lease: Duration) -> JoinHandle<Result<u64, Error>> {
-    let barrier = client.barrier("night", 3).lease(lease);
+    let barrier = client.barrier("night", 3).lease(Lease::renewed(lease));
     let waiting = spawn(async move { Ok(barrier.wait().await?.round) });
     sleep(ROUND_TRIP).await;
     waiting

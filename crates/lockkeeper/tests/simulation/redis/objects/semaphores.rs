@@ -11,7 +11,7 @@ use super::{bed, operations};
 use crate::fixture::{Bed, ROUND_TRIP, ms, releases, secs, spawn, timed};
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
-async fn counts(semaphore: &Semaphore) -> (i64, i64) {
+async fn counts(semaphore: &Semaphore) -> (i64, u32) {
     let available = semaphore.available_permits().await.unwrap();
     (available, semaphore.acquired_permits().await.unwrap())
 }

@@ -81,12 +81,12 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     held_back.fired().await;
     sleep(ms(700)).await;
     held_back.release();
-    let expected = if wait.is_zero() {
-        Err(Error::Lost(LossReason::DeadlinePassed))
+    let result = soon("the call", call).await.unwrap();
+    if wait.is_zero() {
+        assert_lost!(result, LossReason::DeadlinePassed);
     } else {
-        Ok(HoldState::Held)
-    };
-    assert_eq!(soon("the call", call).await.unwrap(), expected);
+        assert_eq!(result, Ok(HoldState::Held));
+    }
     far.nothing_left().await;
 }
 

@@ -134,8 +134,9 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     let asking = spawn(async move { timed(election.leader()).await });
     held.fired_times(2).await;
     client.close_within(ms(100)).await;
-    let closed = Err(Error::Lost(LossReason::KeeperClosed));
-    assert_eq!(extending.await.unwrap(), (closed, Duration::ZERO));
+    let (extended, took) = extending.await.unwrap();
+    assert_lost!(extended, LossReason::KeeperClosed);
+    assert_eq!(took, Duration::ZERO);
     let (asked, took) = asking.await.unwrap();
     assert_eq!((asked.map(drop), took), (Err(Error::Closed), Duration::ZERO));
 }

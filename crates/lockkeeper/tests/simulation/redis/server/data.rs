@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Unlocked};
+use lockkeeper::{HoldState, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, locking, ms, secs, soon, timed};
@@ -42,8 +42,9 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
         } else {
             None
         };
-        let lost = Err(Error::Lost(LossReason::DeadlinePassed));
-        assert_eq!(timed(guard.unlock()).await, (lost, Duration::ZERO));
+        let (unlocked, took) = timed(guard.unlock()).await;
+        assert_lost!(unlocked, LossReason::DeadlinePassed);
+        assert_eq!(took, Duration::ZERO);
         sleep(secs(60)).await;
         assert_eq!(client.traffic("expired"), [1, 0, 1]);
         if let Some(next) = next {

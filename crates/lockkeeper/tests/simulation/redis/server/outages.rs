@@ -121,13 +121,16 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     assert_eq!(unreachable_after(mutex.try_lock()).await, request_timeout);
     assert_eq!(unreachable_after(client.inspect("typed")).await, request_timeout);
     assert_eq!(unreachable_after(client.force_unlock("typed")).await, request_timeout);
-    let (left, expired) = (ours.remaining(), Err(Error::Lost(LossReason::DeadlinePassed)));
+    let left = ours.remaining();
     let (extended, took) = timed(ours.extend(secs(3))).await;
     // The call gives up early if its next request would come after the deadline.
     let has_given_up = took < left && extended.as_ref().is_err_and(Error::is_unreachable);
-    assert!(has_given_up || (&extended, took) == (&expired, left), "{extended:?}");
+    if !has_given_up {
+        assert_lost!(extended, LossReason::DeadlinePassed);
+        assert_eq!(took, left);
+    }
     assert_eq!(ours.lost().await, LossReason::DeadlinePassed);
-    assert_eq!(ours.unlock().await.map(drop), expired);
+    assert_lost!(ours.unlock().await, LossReason::DeadlinePassed);
     // The release would retry for the 30 s lease. Dropping the call moves it to the background.
     assert!(timeout(ms(300), doomed.unlock()).await.is_err());
     client.link.heal();

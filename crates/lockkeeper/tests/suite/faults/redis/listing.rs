@@ -97,7 +97,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
         found["line"].waiting[0].owner, JAVA,
         "nobody holds it, and somebody waits"
     );
-    assert_eq!(found["permits"].counts["acquired"], 1);
+    assert_eq!(found["permits"].acquired_permits(), Some(1));
     assert_eq!(
         listed(&keeper, "li*").await.unwrap().len(),
         1,

@@ -9,7 +9,7 @@ use lockkeeper_testkit::{RedisCluster, real_time, wait_until};
 use redis::cmd;
 use tokio::task::JoinSet;
 
-use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, tolerant_cluster, soon, steered_keeper};
+use super::{SOON, exists, keeper, name_on, names_in_slots_of_their_own, soon, steered_keeper, tolerant_cluster};
 use crate::fixture::HOUR;
 
 #[test(stores, multi_thread)]

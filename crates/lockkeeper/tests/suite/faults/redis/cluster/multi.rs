@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use lockkeeper_testkit::{RedisCluster, assert_invalid, wait_until};
 use redis::cmd;
 
-use super::{SOON, exists, keeper, listened, name_on, tolerant_cluster, soon};
+use super::{SOON, exists, keeper, listened, name_on, soon, tolerant_cluster};
 use crate::conformance::multi::overlap;
 use crate::fixture::spawn;
 
@@ -187,7 +187,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
         for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
             let lease = Duration::from_secs(120);
             let waiting = spawn({
-                let barrier = first.barrier(&name, 2).lease(lease);
+                let barrier = first.barrier(&name, 2).lease(Lease::renewed(lease));
                 async move { barrier.wait().await }
             });
             waits_for(&second, &name, 1).await;
@@ -201,7 +201,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
             assert_eq!(came.round, waited.round);
 
             let waiting = spawn({
-                let barrier = first.barrier(&name, 2).lease(lease);
+                let barrier = first.barrier(&name, 2).lease(Lease::renewed(lease));
                 async move { barrier.wait().await }
             });
             waits_for(&second, &name, 1).await;

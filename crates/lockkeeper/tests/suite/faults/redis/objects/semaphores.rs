@@ -6,7 +6,7 @@ use lockkeeper_testkit::Matcher;
 use crate::fixture::Bed;
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
-async fn counts(semaphore: &Semaphore) -> (i64, i64) {
+async fn counts(semaphore: &Semaphore) -> (i64, u32) {
     let available = semaphore.available_permits().await.unwrap();
     (available, semaphore.acquired_permits().await.unwrap())
 }

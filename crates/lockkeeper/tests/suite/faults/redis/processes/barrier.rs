@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Barrier, Error, Layout};
+use lockkeeper::{Barrier, Error, Layout, Lease};
 use lockkeeper_testkit::wait_until;
 
 use crate::fixture::worker::Worker;
@@ -30,7 +30,7 @@ async fn came(bed: &Bed, barrier: &Barrier, parties: u32, lease: Duration) -> Wo
 #[test(timed, multi_thread)]
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let bed = Bed::new(Layout::Redisson);
-    let barrier = bed.direct().await.barrier("night", 4).lease(LONG);
+    let barrier = bed.direct().await.barrier("night", 4).lease(Lease::renewed(LONG));
     let mut first = came(&bed, &barrier, 4, LONG).await;
     let mut dead = came(&bed, &barrier, 4, SHORT).await;
     let mut third = came(&bed, &barrier, 4, LONG).await;
@@ -56,7 +56,7 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
 #[test(timed, multi_thread)]
 async fn a_frozen_participant_finds_the_round_broken() {
     let bed = Bed::new(Layout::Redisson);
-    let barrier = bed.direct().await.barrier("night", 3).lease(LONG);
+    let barrier = bed.direct().await.barrier("night", 3).lease(Lease::renewed(LONG));
     let mut frozen = came(&bed, &barrier, 3, SHORT).await;
     let mut other = came(&bed, &barrier, 3, LONG).await;
     frozen.0.freeze();

@@ -40,8 +40,8 @@ async fn lost_answers_are_no_second_hold(bed: Bed) {
     bed.everywhere("a", bed.servers.len()).await;
     let found = keepers[1].inspect("a").await.unwrap();
     for node in &found.nodes {
-        let holders = node.1.as_ref().unwrap();
-        assert_eq!((holders.len(), holders[0].holds), (1, 1), "{}", node.0);
+        let holders = node.holders.as_ref().unwrap();
+        assert_eq!((holders.len(), holders[0].holds), (1, 1), "{}", node.address);
         assert_eq!(holders[0].owner, guard.owner());
     }
     guard.unlock().await.unwrap();

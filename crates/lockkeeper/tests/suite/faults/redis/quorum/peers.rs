@@ -76,10 +76,7 @@ async fn each_keeps_the_other_out(nodes: usize) {
     bed.everywhere("a", 0).await;
     assert!(peer.try_lock("a").await);
     let busy = bed.mutex(&keeper, "a").try_lock().await;
-    assert!(
-        matches!(busy, Err(Error::Busy { time_left: Some(_), .. })),
-        "{busy:?}"
-    );
+    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
     assert_eq!(peer.unlock("a").await, nodes);
     let guard = soon("a lock that nobody signals", bed.mutex(&keeper, "a").lock())

@@ -70,7 +70,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
         wait_until("the record on the node that restarted", SOON, async || {
             let found = first.inspect("a").await;
             found.is_ok_and(|found| {
-                let holders = found.nodes[node].1.as_ref();
+                let holders = found.nodes[node].holders.as_ref();
                 holders.is_some_and(|holders| holders.iter().any(|holder| holder.owner == guard.owner()))
             })
         })

@@ -35,7 +35,10 @@ async fn a_refused_database_is_explained_despite_a_password() {
 #[test(wire)]
 async fn a_reply_that_quotes_the_login_is_not_shown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("redis://app:can%27ary@{}?{LONG_CONNECT}", listener.local_addr().unwrap());
+    let url = format!(
+        "redis://app:can%27ary@{}?{LONG_CONNECT}",
+        listener.local_addr().unwrap()
+    );
     let quote = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.read_u8().await.unwrap();

@@ -38,7 +38,10 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
         Err(Error::Invalid { .. }) if !["tenant1: tenant12:", "e: {e}:", "{f}: f:"].contains(&prefixes) => return,
         rules => rules.unwrap(),
     };
-    let url = format!("redis://other:secret@{}?prefix={other}&{LONG_CONNECT}", server.address());
+    let url = format!(
+        "redis://other:secret@{}?prefix={other}&{LONG_CONNECT}",
+        server.address()
+    );
     let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
     let mut guards = Vec::new();
     for name in ["job", "{job}:1"] {

@@ -127,7 +127,10 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let took = started.elapsed();
     server.thaw();
     assert_unreachable(&error);
-    assert!(took >= wait_timeout && took < wait_timeout + Duration::from_millis(500), "{took:?}");
+    assert!(
+        took >= wait_timeout && took < wait_timeout + Duration::from_millis(500),
+        "{took:?}"
+    );
     drop(
         keeper
             .mutex("frozen")

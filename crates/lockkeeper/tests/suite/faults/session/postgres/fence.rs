@@ -132,7 +132,9 @@ async fn the_idle_timeout_is_never_loosened_and_ends_with_the_transaction() {
     let (client, timeout) = (client(&installed().await).await, "idle_in_transaction_session_timeout");
     for (own, third, expected) in [("0", "", "30s"), ("1min", ", 40000", "40s"), ("20s", "", "20s")] {
         client.sql(&format!("SET {timeout} = '{own}'")).await;
-        let during = client.sql(&format!("SELECT fence('a', 1{third}); SHOW {timeout}")).await;
+        let during = client
+            .sql(&format!("SELECT fence('a', 1{third}); SHOW {timeout}"))
+            .await;
         assert_eq!(during[1], expected);
         assert_eq!(client.sql(&format!("SHOW {timeout}")).await, [own]);
     }

@@ -42,10 +42,14 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
 
     site.postgres().sql(&schema(role).unwrap()).await;
     let message = try_start(&url).await.unwrap_err().to_string();
-    assert!(message.contains("the GRANTs in its first lines") && message.len() < 300, "{message}");
+    assert!(
+        message.contains("the GRANTs in its first lines") && message.len() < 300,
+        "{message}"
+    );
     let sql = schema(role).unwrap();
     let grants = sql.lines().find_map(|line| line.strip_prefix("-- GRANT")).unwrap();
-    site.sql(&format!("GRANT{}", grants.replace("TO app", &format!("TO {role}")))).await;
+    site.sql(&format!("GRANT{}", grants.replace("TO app", &format!("TO {role}"))))
+        .await;
     let keeper = quiet(&url).await;
     let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
     guard.unlock().await.unwrap();
