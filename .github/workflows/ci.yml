@@ -73,6 +73,18 @@ jobs:
       - uses: actions/checkout@v5
       - run: .ci/minimums
 
+  # CONTRIBUTING.md says how to update the listing after an intended change.
+  public-api:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    env:
+      RUSTUP_TOOLCHAIN: nightly-2026-05-20
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo install --locked cargo-public-api --version 0.52.0
+      - run: .ci/api | diff -u docs/api.txt -
+
   licences-and-sources:
     runs-on: ubuntu-latest
     timeout-minutes: 10

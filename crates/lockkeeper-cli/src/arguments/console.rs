@@ -26,7 +26,7 @@ their count.
 By default the console listens on the loopback interface. Any other address requires a password and TLS. Set the \
 password with LOCKKEEPER_CONSOLE_PASSWORD or --console-password-file; any user name is accepted. Enable TLS with \
 --tls-cert and --tls-key, or pass --insecure-plain-http behind a proxy that terminates TLS. Allow each host name that \
-browsers use with --host. Requests for other names are refused, to prevent DNS rebinding.
+browsers use with --host. Requests for other names are rejected, to prevent DNS rebinding.
 
 These paths are for monitoring. The two for probes need neither the password nor an allowed host name.
 
@@ -111,7 +111,7 @@ impl ConsoleArguments {
     pub(super) fn check(&self) -> Result<(), &'static str> {
         let is_encrypted = self.tls_cert.is_some();
         if is_encrypted && !cfg!(feature = "tls") {
-            return Err("this program was built without TLS");
+            return Err("this CLI was built without TLS");
         }
         if self.listen.ip().is_loopback() {
             return Ok(());

@@ -71,7 +71,7 @@ impl Access {
         if foreign_site || origin.is_some_and(|origin| !is_own(origin)) {
             return Err(Problem::new(
                 StatusCode::FORBIDDEN,
-                "Cross-site request refused",
+                "Cross-site request rejected",
                 "open the console's own page instead",
             ));
         }

@@ -44,7 +44,7 @@ async fn mutexes(first: &Keeper, second: &Keeper, names: &[String]) -> TrialResu
     }
     Ok((
         Verdict::Works,
-        "acquired, refused to a second client, extended and released".to_owned(),
+        "acquired, found busy by a second client, extended and released".to_owned(),
     ))
 }
 

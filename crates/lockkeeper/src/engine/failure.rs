@@ -112,7 +112,7 @@ impl StepError {
 
     /// The error for a request to which `server` has not replied in time. The request may have run.
     pub(crate) fn no_answer(server: impl Display, silence: Duration) -> Self {
-        Self::possible(Cause::no_reply("answer", server, silence))
+        Self::possible(Cause::no_reply("reply", server, silence))
     }
 
     /// The error for a step that does not apply to this kind of object. The services never request such a step.

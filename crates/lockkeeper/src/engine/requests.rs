@@ -214,7 +214,7 @@ impl RenewalRecord {
     /// Why the last renewal is unconfirmed, if it is.
     pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
         let (since, last) = lock(&self.0).clone()?;
-        Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("answer".to_owned(), now.since(since)))))
+        Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("reply".to_owned(), now.since(since)))))
     }
 }
 

@@ -101,7 +101,7 @@ mod tests {
     use std::time::Duration;
 
     use crate::base::kind::ObjectKind;
-    use crate::error::Error;
+    use crate::error::{Effect, Error};
 
     #[test]
     fn durations_are_rounded_up_to_milliseconds() {
@@ -123,6 +123,23 @@ mod tests {
                 format!("timed out after {expected} waiting for \"job\": it stayed busy")
             );
         }
+    }
+
+    #[test]
+    fn an_unknown_outcome_shows_in_the_text() {
+        let text = |effect| Error::no_reply("releasing", "the connection broke".to_owned(), effect).to_string();
+        assert!(text(Effect::None).ends_with("the connection broke"));
+        assert!(text(Effect::Possible).ends_with("the connection broke; the request may have taken effect"));
+    }
+
+    #[test]
+    fn a_hash_may_be_a_mutex_unless_a_mutex_has_rejected_it() {
+        let text = |wanted| {
+            let (name, found) = ("job".to_owned(), ObjectKind::Other("hash"));
+            Error::WrongKind { name, wanted, found }.to_string()
+        };
+        assert!(text(ObjectKind::RwLock).starts_with("\"job\" is a mutex (or another Redis hash) on the server"));
+        assert!(text(ObjectKind::Mutex).starts_with("\"job\" is a hash on the server"));
     }
 
     #[test]

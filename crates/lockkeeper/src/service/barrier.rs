@@ -118,7 +118,7 @@ impl BarrierParticipant {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
             Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, true)),
             None => {
-                let cause = Cause::no_reply("answer", &core.settings.servers, core.clock_now().since(self.started));
+                let cause = Cause::no_reply("reply", &core.settings.servers, core.clock_now().since(self.started));
                 Err(StepError::possible(cause).into_error("waiting", target))
             }
         }

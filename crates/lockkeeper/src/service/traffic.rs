@@ -181,7 +181,7 @@ impl Core {
         tokio::select! {
             biased;
             () = self.closes() => Err(closed),
-            slot = self.wait_while_answered(name, "answer", retry_deadline, server.slot(class)) => slot,
+            slot = self.wait_while_answered(name, "reply", retry_deadline, server.slot(class)) => slot,
         }
     }
 

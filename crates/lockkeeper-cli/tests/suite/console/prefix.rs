@@ -54,7 +54,7 @@ async fn use_every_object(url: &str, start: &str) {
         }};
     }
     compete!(mutex, try_lock(), lock());
-    compete!(fenced_mutex, try_lock(), lock());
+    compete!(redisson_fenced_mutex, try_lock(), lock());
     compete!(fair_mutex, try_lock(), lock());
     let job = holder.job(name("job")).once_per(Duration::from_secs(1));
     drop(job.run(async |_| Ok::<_, Error>(())).await);

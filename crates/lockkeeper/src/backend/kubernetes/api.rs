@@ -310,7 +310,7 @@ impl ApiClient {
         }
         let time_left = options.next_timeout();
         if time_left.is_zero() {
-            return Err(StepError::none(Cause::no_reply("answer", &self.server, options.total)));
+            return Err(StepError::none(Cause::no_reply("reply", &self.server, options.total)));
         }
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let (is_write, sent) = (matches!(request, ApiRequest::Put(..)), Instant::now());

@@ -47,7 +47,7 @@ impl ApiTransport for HttpTransport {
         Box::pin(async move {
             let mut effect = Effect::None;
             let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
-            let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("answer", self.config.address(), timeout)));
+            let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("reply", self.config.address(), timeout)));
             // The address may lead to several servers, of which one is failing. New connections can reach the others.
             if !reply
                 .as_ref()

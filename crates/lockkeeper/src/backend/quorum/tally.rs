@@ -58,7 +58,7 @@ impl<'a> NodeTally<'a> {
         self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
-            Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("answer", *silence)),
+            Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("reply", *silence)),
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),

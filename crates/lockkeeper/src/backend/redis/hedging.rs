@@ -135,7 +135,7 @@ impl<'a> HedgedStep<'a> {
         };
         // The error reports the silence up to the end of the timeout. Measuring it afterwards would overstate it,
         // because a busy client notices the timeout late.
-        let silence = Cause::no_reply("answer", self.reconnecting.server.description(), self.until - sent);
+        let silence = Cause::no_reply("reply", self.reconnecting.server.description(), self.until - sent);
         match race.run(2, attempt).await {
             Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
             Ok(result) => after_unanswered(result),

@@ -205,7 +205,7 @@ impl RedisEngine {
             let connection = background.connection(until).await?;
             Ok(timeout_at(until, connection.probe()).await)
         });
-        let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), timeout));
+        let timed_out = |_| StepError::none(Cause::no_reply("reply", config.server(), timeout));
         if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {
             self.needs_sharding_check.store(false, Ordering::Relaxed);
             return Ok(());

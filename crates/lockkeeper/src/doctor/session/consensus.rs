@@ -71,7 +71,7 @@ pub(super) async fn diagnose<'a>(
     let survey_timeout = config.options.round_trip_timeout();
     let surveys = Vec::from_iter((0..addresses.len()).map(|member| timeout(survey_timeout, survey(member))));
     let (members, session) = join(join_all(surveys), session).await;
-    let silence = |address| Err(StepError::none(Cause::no_reply("answer", address, survey_timeout)));
+    let silence = |address| Err(StepError::none(Cause::no_reply("reply", address, survey_timeout)));
     let members = members.into_iter().zip(&addresses);
     let members = Vec::from_iter(members.map(|(facts, address)| facts.unwrap_or_else(|_| silence(address))));
     let has_leader = |facts: &&MemberFacts| facts.role != Some(MemberRole::Leaderless);

@@ -168,7 +168,7 @@ DECLARE
     me bigint := batch.session;
     one_slot integer;
     slots integer[] := lockkeeper.slots(batch.locks);
-    refused integer[] := '{}';
+    skipped integer[] := '{}';
     item record;
     removed integer[] := '{}';
     messages lockkeeper.message[];
@@ -184,7 +184,7 @@ BEGIN
         FOREACH one_slot IN ARRAY slots LOOP
             ignored := lockkeeper.lock_slot(one_slot);
         END LOOP;
-        refused := ARRAY(
+        skipped := ARRAY(
             SELECT c.call FROM jsonb_to_recordset(batch.conditions)
                 AS c (call integer, name text, if_empty boolean, version bigint, session bigint, owner text, id bigint)
             WHERE (c.if_empty AND (SELECT true FROM lockkeeper.entry WHERE name = c.name LIMIT 1))
@@ -193,10 +193,10 @@ BEGIN
                     SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (c.session, c.owner, c.id)
                 ) IS NULL)
         );
-        IF refused <> '{}' THEN
+        IF skipped <> '{}' THEN
             slots := lockkeeper.slots(ARRAY(
                 SELECT name FROM jsonb_to_recordset(batch.removals || batch.additions || batch.records)
-                    AS (call integer, name text) WHERE call <> ALL (refused)
+                    AS (call integer, name text) WHERE call <> ALL (skipped)
             ));
         END IF;
     END IF;
@@ -208,7 +208,7 @@ BEGIN
         FOR item IN
             SELECT * FROM ROWS FROM (
                 jsonb_to_recordset(batch.removals) AS (call integer, session bigint, owner text, id bigint)
-            ) WITH ORDINALITY WHERE call <> ALL (refused)
+            ) WITH ORDINALITY WHERE call <> ALL (skipped)
         LOOP
             messages := lockkeeper.delete_entry(item.session, item.owner, item.id);
             CONTINUE WHEN messages IS NULL;
@@ -227,13 +227,13 @@ BEGIN
             SELECT first + a.turn * ((last - first + 1) / batch.turns), (last - first + 1) / batch.turns
             FROM lockkeeper.counter WHERE slot = lockkeeper.slot(a.name) OFFSET 0
         ) block (first, size)
-        WHERE a.call <> ALL (refused);
+        WHERE a.call <> ALL (skipped);
         result.needs_flush := FOUND;
     END IF;
     IF batch.records <> '[]' THEN
         FOR item IN
             SELECT * FROM jsonb_to_recordset(batch.records) AS (call integer, name text, text text, is_ephemeral boolean)
-            WHERE call <> ALL (refused)
+            WHERE call <> ALL (skipped)
         LOOP
             DELETE FROM lockkeeper.record WHERE name = item.name;
             INSERT INTO lockkeeper.record
@@ -251,6 +251,6 @@ BEGIN
         ignored := lockkeeper.flush_at_commit();
         result.needs_flush := false;
     END IF;
-    result.reply := json_build_array(refused, removed);
+    result.reply := json_build_array(skipped, removed);
     result.reads := nullif(batch.reads, '[]');
 END $$;

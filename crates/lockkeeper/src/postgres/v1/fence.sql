@@ -42,7 +42,7 @@ BEGIN
             '%s is not a fencing token, which lies between 1 and 2^53 - 1; pass the token of the exclusive lock "%s"',
             coalesce(token::text, 'NULL'), name);
     ELSIF name IS NULL OR (idle_timeout_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, and an idle limit of at least 1 ms';
+        RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, and an idle timeout of at least 1 ms';
     END IF;
     IF idle_timeout = '0' OR idle_timeout > idle_timeout_ms * interval '1 ms' THEN
         PERFORM set_config('idle_in_transaction_session_timeout', idle_timeout_ms::text, true);

@@ -13,7 +13,7 @@
 CREATE FUNCTION lockkeeper.is_isolated() RETURNS boolean LANGUAGE sql STABLE
 RETURN current_setting('transaction_isolation') <> 'read committed';
 
-CREATE FUNCTION lockkeeper.refuse_lane() RETURNS text LANGUAGE plpgsql AS $$
+CREATE FUNCTION lockkeeper.refuse_route() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RAISE 'an earlier request still waits for the disk or the synchronous standby' USING ERRCODE = 'LK002';
 END $$;
@@ -21,11 +21,11 @@ END $$;
 -- Sets the search path and the planner's options until the transaction ends. It also turns row security into an error,
 -- because a policy that hid an entry would allow two holders.
 --
--- `lane` is a random number that identifies one of the client's queues of requests, or NULL if the request never
+-- `route` is a random number that identifies one of the client's queues of requests, or NULL if the request never
 -- flushes. The request takes an advisory lock on that number, and fails if an earlier one still has it. A server
 -- process that waits for the standby keeps waiting after its client has disconnected. If the client's retries could
 -- wait too, they would use up all connections.
-CREATE FUNCTION lockkeeper.enter(lane bigint) RETURNS text[] LANGUAGE sql
+CREATE FUNCTION lockkeeper.enter(route bigint) RETURNS text[] LANGUAGE sql
 RETURN ARRAY[
     set_config('search_path', 'pg_catalog, pg_temp', true),
     set_config('row_security', 'off', true),
@@ -35,14 +35,14 @@ RETURN ARRAY[
     set_config('plan_cache_mode', 'force_generic_plan', true),
     set_config('synchronous_commit', 'off', true),
     set_config('lock_timeout', '1500ms', true),
-    CASE WHEN NOT pg_try_advisory_xact_lock(lane) THEN lockkeeper.refuse_lane() END
+    CASE WHEN NOT pg_try_advisory_xact_lock(route) THEN lockkeeper.refuse_route() END
 ];
 
 -- Finishes a request. It commits the change, which unlocks its slots. Then it sends the `messages`, reads the names in
 -- `reads`, and flushes if `needs_flush` is set. If it has read names, it wraps the reply in an object with their
 -- snapshots.
 CREATE PROCEDURE lockkeeper.conclude(
-    lane bigint, me bigint, messages lockkeeper.message[], reads jsonb, needs_flush boolean, INOUT reply text
+    route bigint, me bigint, messages lockkeeper.message[], reads jsonb, needs_flush boolean, INOUT reply text
 ) LANGUAGE plpgsql AS $$
 DECLARE
     settings pg_catalog.text[];
@@ -50,7 +50,7 @@ DECLARE
 BEGIN
     COMMIT AND CHAIN;
     IF pg_catalog.cardinality(messages) OPERATOR(pg_catalog.>) 0 THEN
-        ignored := lockkeeper.send(coalesce(lane, me), messages);
+        ignored := lockkeeper.send(coalesce(route, me), messages);
         COMMIT AND CHAIN;
     END IF;
     IF reads IS NULL AND needs_flush IS NOT TRUE THEN
@@ -61,7 +61,7 @@ BEGIN
         reply := json_build_object('reply', reply::json, 'snapshots', lockkeeper.snapshots(reads, me));
     END IF;
     IF needs_flush THEN
-        ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane));
+        ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(route));
         -- A commit flushes only if its transaction has written something. Locking a row writes to the write-ahead log,
         -- and flushing that also flushes everything before it, including the change.
         PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
@@ -74,7 +74,7 @@ END $$;
 
 -- The general procedure: runs one case of the function `step`, with a request and a reply in JSON.
 CREATE PROCEDURE lockkeeper.perform_v1(
-    lane bigint, me bigint, step text, request text, INOUT reply text
+    route bigint, me bigint, step text, request text, INOUT reply text
 ) LANGUAGE plpgsql AS $$
 DECLARE
     settings pg_catalog.text[];
@@ -84,11 +84,11 @@ BEGIN
         COMMIT;
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
-    settings := lockkeeper.enter(lane);
+    settings := lockkeeper.enter(route);
     result := lockkeeper.step(me, step, request::jsonb);
     reply := result.reply;
     IF result.messages IS NOT NULL OR result.reads IS NOT NULL OR result.needs_flush THEN
-        CALL lockkeeper.conclude(lane, me, result.messages, result.reads, result.needs_flush, reply);
+        CALL lockkeeper.conclude(route, me, result.messages, result.reads, result.needs_flush, reply);
     ELSE
         COMMIT;
     END IF;
@@ -100,7 +100,7 @@ END $$;
 -- Otherwise they are 0, and then 1 or 0 for whether the entry was added. Only the names that were not empty get a
 -- snapshot.
 CREATE PROCEDURE lockkeeper.add_v1(
-    lane bigint, me bigint, generation bigint, names text[], owners text[], ids bigint[], roles text[], texts text[],
+    route bigint, me bigint, generation bigint, names text[], owners text[], ids bigint[], roles text[], texts text[],
     if_empty boolean[], INOUT reply text
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -117,7 +117,7 @@ BEGIN
         COMMIT;
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
-    settings := lockkeeper.enter(lane);
+    settings := lockkeeper.enter(route);
     reply := lockkeeper.refusal(me, generation);
     IF reply IS NOT NULL THEN
         COMMIT;
@@ -149,7 +149,7 @@ BEGIN
         ignored := lockkeeper.flush_at_commit();
         COMMIT;
     ELSE
-        CALL lockkeeper.conclude(lane, me, NULL, to_jsonb(array_remove(reads, NULL)), has_added, reply);
+        CALL lockkeeper.conclude(route, me, NULL, to_jsonb(array_remove(reads, NULL)), has_added, reply);
     END IF;
 END $$;
 
@@ -159,7 +159,7 @@ END $$;
 -- It duplicates the statements of `advance` and `delete_entry`, because calling those functions would add a tenth to
 -- its cost.
 CREATE PROCEDURE lockkeeper.remove_v1(
-    lane bigint, me bigint, names text[], owners text[], ids bigint[], INOUT reply text
+    route bigint, me bigint, names text[], owners text[], ids bigint[], INOUT reply text
 ) LANGUAGE plpgsql AS $$
 DECLARE
     settings pg_catalog.text[];
@@ -197,6 +197,6 @@ BEGIN
     IF messages IS NULL THEN
         COMMIT;
     ELSE
-        CALL lockkeeper.conclude(lane, me, messages, NULL, false, reply);
+        CALL lockkeeper.conclude(route, me, messages, NULL, false, reply);
     END IF;
 END $$;

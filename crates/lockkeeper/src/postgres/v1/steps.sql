@@ -152,15 +152,15 @@ END $$;
 -- Sends notifications. It runs in a transaction of its own, which never flushes, because NOTIFY holds a server-wide
 -- lock until its commit has ended.
 --
--- Another application may hold that lock while it waits for the standby. The advisory lock on `lane` then lets only one
--- such request wait. The others drop their messages, and the waiters find out by polling.
-CREATE FUNCTION lockkeeper.send(lane bigint, messages lockkeeper.message[]) RETURNS void
+-- Another application may hold that lock while it waits for the standby. The advisory lock on `route` then lets only
+-- one such request wait. The others drop their messages, and the waiters find out by polling.
+CREATE FUNCTION lockkeeper.send(route bigint, messages lockkeeper.message[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     ignored text := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
     message lockkeeper.message;
 BEGIN
-    IF lane IS NULL OR pg_try_advisory_xact_lock(lane) THEN
+    IF route IS NULL OR pg_try_advisory_xact_lock(route) THEN
         FOREACH message IN ARRAY messages LOOP
             ignored := pg_notify('lockkeeper_' || message.channel, message.payload);
         END LOOP;

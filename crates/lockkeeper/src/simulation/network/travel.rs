@@ -62,7 +62,7 @@ impl Link {
             tokio::select! {
                 biased;
                 Ok(reply) = replied => reply,
-                () = timer => Err(StepError::possible(Cause::no_reply("answer", format!("node {node}"), timeout))),
+                () = timer => Err(StepError::possible(Cause::no_reply("reply", format!("node {node}"), timeout))),
             }
         })
     }

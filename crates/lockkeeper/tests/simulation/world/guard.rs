@@ -150,11 +150,7 @@ impl Guard {
             Self::Mutex(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
             Self::Write(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
             Self::Read(guard) => vec![held(guard.name(), Share::Read, 0)],
-            Self::Permits(guard) => vec![held(
-                guard.name(),
-                Share::Permits(guard.num_permits().try_into().unwrap()),
-                0,
-            )],
+            Self::Permits(guard) => vec![held(guard.name(), Share::Permits(guard.num_permits()), 0)],
             Self::Counted(_, permits) => vec![held(NAMES[0], Share::Permits(*permits), 0)],
             Self::Set(guard, shares) => {
                 let members = guard.tokens().zip(shares);

@@ -352,7 +352,11 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
         .wait()
         .await;
     assert_invalid(hasty, "lease: 0ns is too short");
-    let fixed = keeper.barrier("x", 1).lease(Lease::fixed(Duration::from_secs(30))).wait().await;
+    let fixed = keeper
+        .barrier("x", 1)
+        .lease(Lease::fixed(Duration::from_secs(30)))
+        .wait()
+        .await;
     assert_invalid(fixed, "lease: the barrier \"x\" needs Lease::renewed");
     assert_eq!(keeper.round_trips(), before);
 }

@@ -199,6 +199,7 @@ async fn inspection_reports_the_holder(stage: Stage) {
         panic!("{held:?}")
     };
     assert_eq!((holder.owner.as_str(), holder.holds), (guard.owner(), 1));
+    assert!(!format!("{held:?}").contains(guard.owner()), "the owner id is a secret");
     stage.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
     guard.unlock().await.unwrap();
     assert!(!other.inspect("seen").await.unwrap().is_held());

@@ -30,7 +30,7 @@ pub(super) async fn with_permits(keeper: &Keeper, name: &str, permits: u32) -> S
     semaphore
 }
 
-pub(super) async fn counts_become(semaphore: &Semaphore, wanted: (i64, i64, i64)) {
+pub(super) async fn counts_become(semaphore: &Semaphore, wanted: (i64, u32, i64)) {
     until("the counts", async || {
         let found = counts(semaphore).await;
         if found == wanted { Ok(()) } else { Err(found) }

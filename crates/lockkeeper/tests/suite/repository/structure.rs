@@ -21,12 +21,18 @@ const RETIRED_WORDS: &[(&str, &str)] = &[
     ("place in line", "queue entry"),
     ("wait in line", "queued"),
     ("longest hold", "max hold"),
+    ("mend", "fix"),
     ("owner text", "owner id"),
+    ("passing reason", "transient"),
+    ("patience", "retry deadline"),
     ("pump", "dispatcher"),
     ("seeker", "dispatcher"),
     ("so many milliseconds", "a name with a unit"),
+    ("time limit", "timeout"),
     ("to be had", "available"),
+    ("trouble", "last error"),
     ("turn budget", "hand-off budget"),
+    ("wait limit", "wait timeout"),
     ("whoever", "a named subject"),
 ];
 

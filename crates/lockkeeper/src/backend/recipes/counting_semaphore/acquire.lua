@@ -33,9 +33,9 @@ local available, other = read_available('counting semaphore')
 if other then
   return {3, now, other}
 end
-local refusal = check_priority(KEYS[5], ARGV[4], (available or 0) < wanted and {1, now, -1})
-if refusal then
-  return refusal
+local no_grant = check_priority(KEYS[5], ARGV[4], (available or 0) < wanted and {1, now, -1})
+if no_grant then
+  return no_grant
 end
 call('DECRBY', KEYS[1], wanted)
 call('SET', KEYS[4], ARGV[1], 'PX', '${IDEMPOTENCY_TTL}')

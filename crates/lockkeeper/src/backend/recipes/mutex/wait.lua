@@ -23,8 +23,8 @@
 --
 -- Cost     9 to 13 commands when granted, 7 when busy (more if the lock has no expiry), each O(log(waiters)).
 local function check(owner)
-  local refusal, is_holder = check_priority(KEYS[5], '0', check_yield(KEYS[5], '1', '0', check_mutex(owner)))
-  if refusal and refusal[1] == 1 then
+  local no_grant, is_holder = check_priority(KEYS[5], '0', check_yield(KEYS[5], '1', '0', check_mutex(owner)))
+  if no_grant and no_grant[1] == 1 then
     -- With LT, an existing entry keeps its position. Its score changes only if the server's clock has stepped back.
     local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[6])
     if type(added) == 'number' then
@@ -37,7 +37,7 @@ local function check(owner)
       return added
     end
   end
-  return refusal, is_holder
+  return no_grant, is_holder
 end
 
 return grant(check, function(owner, record)

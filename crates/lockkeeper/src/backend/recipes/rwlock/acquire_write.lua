@@ -36,26 +36,26 @@ local function check(owner)
   if mode == 'write' and call('HEXISTS', KEYS[1], owner) == 1 then
     return nil, true
   end
-  local refusal
+  local no_grant
   if mode == 'write' or mode and longest_read_ttl(KEYS[1], KEYS[4], nil, true) ~= 0 then
-    refusal = {1, now, call('PTTL', KEYS[1])}
+    no_grant = {1, now, call('PTTL', KEYS[1])}
     if mode == 'read' then
       limit_priority(KEYS[6])
     end
   else
     local left = limit_priority(KEYS[6])
-    refusal = left ~= 0 and {1, now, left}
+    no_grant = left ~= 0 and {1, now, left}
   end
-  refusal = check_priority(KEYS[8], ARGV[7], refusal)
-  if not refusal or ARGV[6] + 0 == 0 then
-    return refusal
+  no_grant = check_priority(KEYS[8], ARGV[7], no_grant)
+  if not no_grant or ARGV[6] + 0 == 0 then
+    return no_grant
   end
   -- No intent is recorded if the key has another type or the server is out of memory.
   if type(pcall('ZADD', KEYS[5], integer(now_ms + ${WRITE_INTENT_TTL}), owner)) == 'number' then
     call('ZREMRANGEBYSCORE', KEYS[5], '-inf', integer(now_ms))
     call('PEXPIRE', KEYS[5], '${WRITE_INTENT_TTL}')
   end
-  return {1, now, refusal[3], ${WRITER_POLL_INTERVAL}}
+  return {1, now, no_grant[3], ${WRITER_POLL_INTERVAL}}
 end
 
 return grant(check, function(owner, record)

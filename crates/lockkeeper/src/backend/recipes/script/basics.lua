@@ -27,11 +27,11 @@ local function integer(number)
   return string.format('%.0f', number)
 end
 
--- Whether the use-by has passed, or is more than twice the request's timeout (`limit`) ahead. Raises an error if an
+-- Whether the use-by has passed, or is more than twice the request's `timeout` ahead. Raises an error if an
 -- argument is not a number.
-local function is_late(use_by, limit)
-  use_by, limit = use_by + 0, limit + 0
-  return now > use_by or use_by > now + 2 * limit
+local function is_late(use_by, timeout)
+  use_by, timeout = use_by + 0, timeout + 0
+  return now > use_by or use_by > now + 2 * timeout
 end
 
 -- Whether the result of `pcall` is an error other than WRONGTYPE.

@@ -97,9 +97,9 @@ local function grant(check, write, key_record)
   if is_late(ARGV[4], ARGV[5]) then
     return {2, now}
   end
-  local refusal, is_holder = check(owner)
-  if refusal then
-    return refusal
+  local no_grant, is_holder = check(owner)
+  if no_grant then
+    return no_grant
   end
   local first, size
   if is_holder then

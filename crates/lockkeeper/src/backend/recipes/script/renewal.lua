@@ -16,9 +16,9 @@ end
 --   renew(i, owner, lease, longest)  returns true if the hold was renewed; otherwise false and the value that it
 --                                    read, which may be the server's error
 local function renew_each(first_owner, renew)
-  local refusal, lease, longest = check_renewal()
-  if refusal then
-    return refusal
+  local early_reply, lease, longest = check_renewal()
+  if early_reply then
+    return early_reply
   end
   local reply = {0, now}
   for i = 1, #ARGV - first_owner + 1 do
@@ -37,9 +37,9 @@ end
 -- cost one more function call per lock.
 --   holds(key, owner)  returns whether the owner holds the lock, and the value that it read
 local function renew_locks(first_owner, holds)
-  local refusal, lease, longest = check_renewal()
-  if refusal then
-    return refusal
+  local early_reply, lease, longest = check_renewal()
+  if early_reply then
+    return early_reply
   end
   local reply, count = {0, now}, #ARGV - first_owner + 1
   -- PEXPIREAT costs the server less than PEXPIRE, and one string serves the whole batch.

@@ -53,14 +53,14 @@ for _, id in ipairs(ids) do
   end
 end
 if missing > 0 then
-  local refusal
+  local no_grant
   if available < missing then
     local first = call('ZRANGEBYSCORE', KEYS[2], '(' .. integer(now_ms), '(${NEVER}', 'WITHSCORES', 'LIMIT', 0, 1)
-    refusal = {1, now, first[2] and first[2] - now_ms or -1}
+    no_grant = {1, now, first[2] and first[2] - now_ms or -1}
   end
-  refusal = check_priority(KEYS[5], ARGV[6], refusal)
-  if refusal then
-    return refusal
+  no_grant = check_priority(KEYS[5], ARGV[6], no_grant)
+  if no_grant then
+    return no_grant
   end
   call('DECRBY', KEYS[1], missing)
 end

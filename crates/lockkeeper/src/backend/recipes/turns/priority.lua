@@ -37,20 +37,20 @@ local function turn_left(key, id)
   return priority.turn_ends > now and math.ceil((priority.turn_ends - now) / 1000)
 end
 
--- Applies the priority to an acquire. `refusal` and `is_holder` are the results of the earlier checks, as `grant`
+-- Applies the priority to an acquire. `no_grant` and `is_holder` are the results of the earlier checks, as `grant`
 -- expects them from `check`, and the function returns them updated. `terms` is empty if the caller ignores priorities,
 -- "id waited" if its process is starving, and 0 for any other waiter.
-local function check_priority(key, terms, refusal, is_holder)
+local function check_priority(key, terms, no_grant, is_holder)
   if terms == '' or is_holder then
-    return refusal, is_holder
+    return no_grant, is_holder
   end
   local id, waited = string.match(terms, '^(%d+) (%d+)$')
-  if not refusal then
+  if not no_grant then
     local left = turn_left(key, tonumber(id))
     return left and {1, now, left}
   end
-  if id and refusal[1] == 1 and claim_priority(key, id + 0, waited + 0) then
-    refusal[4] = ${PRIORITY_POLL_INTERVAL}
+  if id and no_grant[1] == 1 and claim_priority(key, id + 0, waited + 0) then
+    no_grant[4] = ${PRIORITY_POLL_INTERVAL}
   end
-  return refusal
+  return no_grant
 end

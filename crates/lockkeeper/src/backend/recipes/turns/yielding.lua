@@ -9,20 +9,20 @@ local function yield_left(key)
   return ends > now and math.ceil((ends - now) / 1000)
 end
 
--- Applies the yield to an acquire. `refusal` and `is_holder` are the results of the earlier checks, as `grant` expects
+-- Applies the yield to an acquire. `no_grant` and `is_holder` are the results of the earlier checks, as `grant` expects
 -- them from `check`, and the function returns them updated. During a yield, a free lock is reported as busy if `yields`
 -- is '1'. If the lock is held, the caller is recorded as polling for `ttl` milliseconds.
-local function check_yield(key, yields, ttl, refusal, is_holder)
-  if not refusal and not is_holder and yields == '1' then
+local function check_yield(key, yields, ttl, no_grant, is_holder)
+  if not no_grant and not is_holder and yields == '1' then
     local left = yield_left(key)
     return left and {1, now, left}
   end
-  if refusal and refusal[1] == 1 and ttl ~= '0' then
+  if no_grant and no_grant[1] == 1 and ttl ~= '0' then
     local record = read_yield(key)
     record.polled = math.max(record.polled, now + ttl * 1000)
     extend_yield(key, record, ttl + 0)
   end
-  return refusal, is_holder
+  return no_grant, is_holder
 end
 
 -- Starts a yield at a release if one is due, and returns its length in milliseconds. `head_since` is the arrival time

@@ -256,7 +256,7 @@ impl EtcdClient {
             // moment to win the race, so that its requests and watches are not failed needlessly.
             sleep(self.hedge_delay() / 2).await;
             old.retire(Cause::no_reply(
-                "answer",
+                "reply",
                 &old.address,
                 self.hedge_delay() + started.elapsed(),
             ));

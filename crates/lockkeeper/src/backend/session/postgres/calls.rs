@@ -112,7 +112,7 @@ pub(super) struct CallQueue {
     pub(super) pool: Arc<ConnectionPool>,
     kind: CallKind,
     /// The key of an advisory lock that the queue's requests take on the server. `None` if they never flush. The SQL
-    /// calls it `lane`.
+    /// calls it `route`.
     ///
     /// A server process that waits for the standby keeps waiting after its client has disconnected. The lock makes the
     /// queue's retries fail at once in that case. Otherwise they would wait too, and use up the server's connections.

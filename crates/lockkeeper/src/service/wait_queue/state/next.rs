@@ -183,7 +183,7 @@ impl QueueState {
             // unlock is probably not being polled, and the waiters proceed. If the server is silent, this is an outage.
             retry_deadline.note_answer(answered);
             if now >= retry_deadline.end() {
-                let cause = Cause::no_reply("answer", &settings.servers, now.since(retry_deadline.since));
+                let cause = Cause::no_reply("reply", &settings.servers, now.since(retry_deadline.since));
                 let error = StepError::none(cause).into_error("waiting", &self.target);
                 self.fail_unlimited(&error, retry_deadline.since, settings, now);
                 return Some(DispatcherPause::until(next_check));

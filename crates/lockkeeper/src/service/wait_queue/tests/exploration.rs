@@ -253,7 +253,7 @@ impl Model {
         if event == Event::Busy {
             state.found_busy(&waiter, Busy::until(None), seen, settings, now);
         } else {
-            let error = StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(1)));
+            let error = StepError::possible(Cause::no_reply("reply", "host", Duration::from_millis(1)));
             state.failed(&waiter, FailureStreak::of(error, now, now), settings, now);
         }
     }

@@ -232,7 +232,7 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
 #[test]
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let mut bench = Bench::new(&MUTEX);
-    let silent = || StepError::possible(Cause::no_reply("answer", "host", Duration::from_secs(2)));
+    let silent = || StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
     let old = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
         let (began, settings) = (bench.now(), bench.settings.clone());
@@ -255,7 +255,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
 fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     let mut bench = Bench::new(&MUTEX);
     let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
-    let silence = StepError::possible(Cause::no_reply("answer", "host", Duration::from_secs(2)));
+    let silence = StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
     let (settings, mut answered) = (bench.settings.clone(), Moment::ZERO);
     // Each request times out. The flag says whether the server has just answered another one.
     let mut outlasts = |requests: &[bool]| {

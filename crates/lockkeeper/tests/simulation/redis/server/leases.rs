@@ -49,7 +49,7 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
         }
     }
     let margin = mutex.clone().margin(Duration::MAX).lock().await;
-    assert_invalid(margin, "lease: drift and margin");
+    assert_invalid(margin, "or a smaller margin");
     assert_eq!(bed.network.sent(), 0);
 
     // An invalid extension must fail without ending the hold.

@@ -2,7 +2,7 @@
 
 use lockkeeper::{Error, HoldState, Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
 use crate::fixture::ms;
@@ -75,6 +75,21 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
     let nowhere = format!("redis+sentinel://127.0.0.1:{port}/{MASTER_NAME}");
     let error = soon("an answer", Keeper::connect(&nowhere)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
+}
+
+#[test(stores, multi_thread)]
+async fn an_unreachable_master_is_named_in_the_error() {
+    let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
+    let master = &group.nodes()[0];
+    let announced = format!("{} (the address that the sentinels", master.address());
+    for fault in [RedisServer::freeze, RedisServer::kill] {
+        fault(master);
+        let error = Keeper::connect(&group.url()).await.unwrap_err();
+        assert!(
+            error.is_unreachable() && error.to_string().contains(&announced),
+            "{error}"
+        );
+    }
 }
 
 /// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
