@@ -109,13 +109,13 @@ async fn participants_of_all_processes_meet(stage: Stage) {
 async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let barriers = seen_by(&stage, 2, "looked at", 3).await;
     let keeper = stage.keeper().await;
-    let lease = Duration::from_secs(60);
-    let first = coming(&barriers[0].clone().lease(Lease::renewed(lease)));
+    let lease = Lease::renewed(Duration::from_secs(60));
+    let first = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert_eq!(found.waiting.len(), 1);
-    stage.check_ttl(found.waiting[0].time_left, lease / 2..=lease);
+    stage.check_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
     assert_eq!((found.parties(), found.is_broken()), (Some(3), false));
     let second = coming(&barriers[1]);
     becomes(&barriers[1], 2).await;
@@ -346,6 +346,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
             ..
         })
     ));
+    // untimed: the lease is rejected
     let hasty = keeper
         .barrier("x", 1)
         .lease(Lease::renewed(Duration::ZERO))

@@ -219,7 +219,7 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
     let leadership = keeper.election("both").campaign().await.unwrap();
     let of_redis = stage.only_redis([
         (keeper.mutex("both").layout(lockkeeper::Layout::Plain), "mutex"),
-        (keeper.redisson_fenced_mutex("both"), "fenced mutex"),
+        (keeper.redisson_fenced_mutex("both"), "Redisson fenced mutex"),
     ]);
     for (mutex, word) in of_redis.chain([
         (keeper.mutex("both"), "mutex"),

@@ -43,7 +43,7 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
 #[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]).shared_layer())]
 async fn the_plain_layout_has_no_fenced_mutex(stage: Stage) {
     let mutex = stage.keeper().await.redisson_fenced_mutex("a").layout(Layout::Plain);
-    assert_invalid(mutex.try_lock().await, "layout: a fenced mutex");
+    assert_invalid(mutex.try_lock().await, "layout: a Redisson fenced mutex");
 }
 
 #[test(on = STAGES)]

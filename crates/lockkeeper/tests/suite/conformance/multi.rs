@@ -342,7 +342,7 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
             ["a", "b", "a"].map(String::from).into(),
             "\"a\" is in the multi lock twice",
         ),
-        (vec!["a{b".to_owned()], "name: its braces"),
+        (vec!["a{b".to_owned()], "unmatched braces"),
     ] {
         let mutex = keeper.multi_mutex(&names);
         for rejected in [mutex.lock().await, mutex.try_lock().await] {

@@ -133,7 +133,8 @@ pub(crate) fn grants_for_role(config: &PostgresConfig) -> String {
 /// The advice for a role that may not create or use the schema.
 pub(crate) fn rights_advice(config: &PostgresConfig) -> String {
     format!(
-        "let an administrator run the SQL that `lockkeeper schema {}` prints, and then the GRANTs in its first lines",
+        "let an administrator run the SQL that `lockkeeper schema {}` prints; its first lines list the GRANTs for \
+         locking and for inspecting",
         config.schema
     )
 }

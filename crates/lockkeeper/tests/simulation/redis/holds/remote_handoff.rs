@@ -329,7 +329,7 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms
 async fn a_name_cannot_share_the_queue_of_another() {
     let (bed, _guard) = held().await;
     let rejected = bed.client().mutex(&format!("{{{NAME}}}")).lock().await;
-    lockkeeper_testkit::assert_invalid(rejected, "name: it would share");
+    lockkeeper_testkit::assert_invalid(rejected, "would share the queue");
 }
 
 /// Nothing renews a grant that its caller has not picked up, so the silence says nothing about the server.

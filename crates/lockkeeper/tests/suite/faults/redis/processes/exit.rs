@@ -91,7 +91,10 @@ async fn a_forked_child_holds_nothing() {
     let owner = held.split(' ').nth(1).unwrap().to_owned();
     // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
     let seen = worker.ask("fork other").await;
-    assert_eq!(seen, "Lost(Forked) false Err(Lost(Forked)) Ok(true)");
+    assert_eq!(
+        seen,
+        r#"Lost(Forked) false Err(Lost { name: "forked", reason: Forked }) Ok(true)"#
+    );
     assert_eq!(
         bed.holder("forked").await.as_deref(),
         Some(owner.as_str()),

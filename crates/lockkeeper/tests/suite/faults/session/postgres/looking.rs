@@ -117,11 +117,15 @@ async fn the_advised_grants_let_a_role_look_and_fence_but_not_lock() {
             .unwrap()[3..]
     };
     for seen in look_at(&database.url(TENANT)).await {
-        assert_refused(seen, Refusal::Permission, grants_to("inspect"));
+        assert_refused(seen, Refusal::Permission, "its first lines list the GRANTs");
     }
     database.admin.sql(grants_to("fence")).await;
     database.sql_as(TENANT, "SELECT lockkeeper.fence('a', 1)").await;
     database.admin.sql(grants_to("inspect")).await;
     assert_eq!(look_at(&database.url(TENANT)).await, HELD);
-    assert_refused(database.lock_as(TENANT, "b").await, Refusal::Permission, "INSERT");
+    assert_refused(
+        database.lock_as(TENANT, "b").await,
+        Refusal::Permission,
+        "the GRANTs for locking",
+    );
 }

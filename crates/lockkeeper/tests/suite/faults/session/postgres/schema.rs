@@ -43,7 +43,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     site.postgres().sql(&schema(role).unwrap()).await;
     let message = try_start(&url).await.unwrap_err().to_string();
     assert!(
-        message.contains("the GRANTs in its first lines") && message.len() < 300,
+        message.contains("its first lines list the GRANTs") && message.len() < 300,
         "{message}"
     );
     let sql = schema(role).unwrap();
